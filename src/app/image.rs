@@ -10,7 +10,7 @@ use paxos_core::ids::LogClock;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::App;
-use crate::codec::cbor::{self, item::Item, loss};
+use crate::types::codec::cbor::{self, item::Item, loss};
 
 const MAGIC: [u8; 8] = *b"PAXOSAPP";
 const VERSION: u16 = 1;

@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 
 use super::App;
 use super::image::NESTING_MAX;
-use crate::audit::{Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection};
-use crate::codec::CodecError;
-use crate::codec::cbor::{self, fields};
-use crate::worker::thread::on_thread;
+use crate::base::audit::{Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection};
+use crate::runtime::worker::thread::on_thread;
+use crate::types::codec::CodecError;
+use crate::types::codec::cbor::{self, fields};
 
 /// A thorough check restores the state twice, and a small state until it has read this many bytes
 /// or made [`COPIES_MAX`] copies. A few elements often come out in the same random order.

@@ -19,8 +19,8 @@ pub use self::read::{Answer, Query, Read};
 pub(crate) use self::read::{QueryHandler, query_through, read_with};
 pub use self::replicated::Replicated;
 pub use self::reply::Reply;
-use crate::codec::cbor;
-use crate::machine::StateDigest;
+use crate::types::codec::cbor;
+use crate::types::machine::StateDigest;
 
 /// A state that every replica keeps in memory and changes by applying the same commands in the same
 /// order. Snapshots, restoring and log trimming come from its serde implementations.
@@ -171,7 +171,7 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
 }
 
 /// Hashes everything that `state` serializes, for [`App::digest`]. Returns `None`, and logs why, if
-/// serialization fails or exceeds [`crate::codec::DEFAULT_NESTING_MAX`] levels.
+/// serialization fails or exceeds [`crate::types::codec::DEFAULT_NESTING_MAX`] levels.
 ///
 /// The order of struct fields, map entries and the elements of a `HashSet` (from `std` or
 /// `hashbrown`) is ignored. The order of any other sequence counts.

@@ -8,11 +8,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use tokio::sync::oneshot;
 
 use super::reply::ByteString;
-use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::node::client::Client;
-use crate::request::Consistency;
+use crate::low_level::node::client::Client;
+use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::Consistency;
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.

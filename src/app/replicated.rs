@@ -19,9 +19,9 @@ use paxos_core::ids::{LogClock, Slot};
 use super::inspect::cpu_time;
 use super::record::LiveState;
 use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
-use crate::audit::{Pauses, StateAccess, Subject};
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
-use crate::worker::thread::on_thread;
+use crate::base::audit::{Pauses, StateAccess, Subject};
+use crate::runtime::worker::thread::on_thread;
+use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 
 /// The size of a snapshot stream's chunks, which the node writes at a limited rate.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
-use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 
 /// Begins the reason for a refusal. No CBOR begins with it.
 const REFUSED: u8 = 0xff;

@@ -4,8 +4,8 @@ use core::fmt;
 use std::sync::Arc;
 
 use super::measurement::{Costs, Delays};
-use crate::metrics::Metrics;
-use crate::shared::Shared;
+use crate::runtime::shared::Shared;
+use crate::types::metrics::Metrics;
 
 /// For each host, its node of each group.
 #[derive(Clone, Default)]

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::metrics::histogram::{bucket, bucket_end};
+use crate::types::metrics::histogram::{bucket, bucket_end};
 
 /// Each power of two has 512 buckets, for an error of at most 0.2 %.
 const PART_BITS: u32 = 9;

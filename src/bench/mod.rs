@@ -53,9 +53,9 @@ pub use self::measurement::{Costs, Delays, Measurement};
 pub use self::report::{Column, Report};
 pub use self::running::Running;
 pub use self::usage::{Shares, Usage};
-use crate::machine::StateMachine;
-use crate::node::Node;
+use crate::low_level::node::Node;
 use crate::service::{AppNode, AppType};
+use crate::types::machine::StateMachine;
 
 /// The requests to send, and the nodes whose costs are reported.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::codec::{DEFAULT_NESTING_MAX, cbor};
+use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
 
 /// A type that reaches each kind of item in the reader.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]

@@ -1,4 +1,4 @@
-//! Fuzzes the client protocol's frames (src/remote/wire.rs).
+//! Fuzzes the client protocol's frames (src/low_level/remote/wire.rs).
 //!
 //! The first input bytes choose the frame size limit and how the stream is split. Every split must
 //! yield the same frames, and each frame must round-trip. Re-encoding must give the same bytes,
@@ -11,12 +11,12 @@ use bytes::{Bytes, BytesMut};
 use paxos_core::fuzzing::{Input, Seeds};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 
-use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::remote::wire::{
+use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, LENGTH_BYTES, Operation, ProtocolError, Request,
 };
-use crate::request::{Consistency, SessionRequest};
-use crate::wire::payload::Payload;
+use crate::runtime::wire::payload::Payload;
+use crate::types::error::{ClientError, Rejection, Uncertainty};
+use crate::types::request::{Consistency, SessionRequest};
 
 type Bodies = (Vec<Bytes>, Option<ProtocolError>);
 

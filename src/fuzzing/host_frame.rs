@@ -1,4 +1,4 @@
-//! Fuzzes host frames (`src/wire/frame.rs` and `switch_frame.rs`).
+//! Fuzzes host frames (`src/runtime/wire/frame.rs` and `switch_frame.rs`).
 //!
 //! A decoded frame must re-encode to the same bytes and be rejected by any other group.
 
@@ -9,9 +9,9 @@ use paxos_core::ids::{ClientId, GroupId, Incarnation, LogClock, ReplicaId, Reque
 use paxos_core::port::Channel;
 use paxos_core::value::{Batch, Command, Level};
 
-use crate::machine::StateDigest;
-use crate::wire::frame::{self, HostFrame, Refusal};
-use crate::wire::switch_frame::{SwitchFrame, group_of};
+use crate::runtime::wire::frame::{self, HostFrame, Refusal};
+use crate::runtime::wire::switch_frame::{SwitchFrame, group_of};
+use crate::types::machine::StateDigest;
 
 const GROUP: GroupId = GroupId::new(0);
 

@@ -1,4 +1,4 @@
-//! Fuzzes snapshot frames (src/snapshot/frame.rs).
+//! Fuzzes snapshot frames (src/runtime/snapshot/frame.rs).
 //!
 //! The first input byte selects whether to fix up a chunk's length and checksum, which a fuzzer
 //! would not guess. A decoded frame must re-encode to the same bytes and be rejected by any other
@@ -12,7 +12,7 @@ use paxos_core::ids::{GroupId, LogClock, ReplicaId, Slot};
 use paxos_core::membership::Membership;
 use paxos_core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 
-use crate::snapshot::frame::{self, CHUNK_HEAD_LEN, Name, SnapshotFrame};
+use crate::runtime::snapshot::frame::{self, CHUNK_HEAD_LEN, Name, SnapshotFrame};
 
 const GROUP: GroupId = GroupId::new(0);
 

@@ -6,11 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::sleep;
 
-use crate::admin::Probes;
-use crate::metrics::{MetricKind, Page};
-use crate::problem::{Problem, Problems};
+use crate::base::problem::{Problem, Problems};
+use crate::operations::admin::Probes;
 use crate::process::port::Port;
 use crate::process::{console, descriptors};
+use crate::types::metrics::{MetricKind, Page};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -93,7 +93,7 @@ fn process_metrics() -> Page {
     let help = "Lines of output that their stream did not accept.";
     page.counter("paxos_output_dropped_lines_total", help, console::dropped_lines());
 
-    if let Some(bytes) = crate::capacity::resident_bytes() {
+    if let Some(bytes) = crate::types::capacity::resident_bytes() {
         page.gauge("process_resident_memory_bytes", "Resident memory size.", bytes);
     }
     if let Some(count) = descriptors::open_count() {

@@ -4,7 +4,7 @@ use std::sync::Once;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::admin::Probes;
+use crate::operations::admin::Probes;
 use crate::process::error::ProcessError;
 use crate::process::{console, systemd};
 

@@ -3,7 +3,6 @@
 use std::io;
 
 use crate::app::App;
-use crate::machine::StateMachine;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::error::ServiceError;
 use crate::service::groups::Kinds;
@@ -12,6 +11,7 @@ use crate::service::handles::host_service::HostService;
 use crate::service::handles::opener::Opener;
 use crate::service::handles::service::Service;
 use crate::settings::Settings;
+use crate::types::machine::StateMachine;
 
 /// See [`Opener::app`].
 #[deprecated(note = "use `Opener::new(settings).kinds(kinds).app(state)`")]

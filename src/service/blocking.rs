@@ -1,8 +1,8 @@
 //! Keeps the service's disk work from blocking the runtime.
 
-use crate::blocking::spawn_blocking;
-use crate::error::StopReason;
+use crate::base::blocking::spawn_blocking;
 use crate::service::error::ServiceError;
+use crate::types::error::StopReason;
 
 /// Runs disk work off the runtime's threads.
 pub(super) async fn blocking<T: Send + 'static>(

@@ -9,9 +9,9 @@ use paxos_transport_quic::QuicError;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::error::{StartError, StopReason};
-use crate::host::HostError;
+use crate::low_level::host::HostError;
 use crate::settings::SettingsError;
+use crate::types::error::{StartError, StopReason};
 
 /// A node could not be opened or has stopped, or a remote client could not connect.
 ///

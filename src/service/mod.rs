@@ -77,10 +77,10 @@ pub use self::test_cluster::TestCluster;
 #[cfg(feature = "tables")]
 pub(crate) use self::types::sealed::Sealed;
 use crate::app::App;
-use crate::machine::StateMachine;
-use crate::remote::client::RemoteClient;
+use crate::low_level::remote::client::RemoteClient;
+pub use crate::runtime::switch::{CALL_BYTES_MAX, CallError};
 use crate::settings::Settings;
-pub use crate::switch::{CALL_BYTES_MAX, CallError};
+use crate::types::machine::StateMachine;
 
 /// Starts a replica of `state`, which must be the same initial value on every replica and at every
 /// start. The node rebuilds the current state from its directory.

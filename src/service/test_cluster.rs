@@ -16,13 +16,13 @@ use paxos_storage::private;
 use tokio::time::{sleep, timeout};
 
 use crate::app::App;
-use crate::machine::StateMachine;
-use crate::mailbox::Control;
-use crate::remote::client::session::random_id;
+use crate::low_level::remote::client::session::random_id;
+use crate::runtime::mailbox::Control;
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, Record, storage};
 use crate::service::{AppNode, AppType, Service, ServiceError, open};
 use crate::settings::{AdminSocket, Secret, Settings};
+use crate::types::machine::StateMachine;
 
 /// Generous, because other tests may be loading the machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

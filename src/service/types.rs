@@ -3,7 +3,7 @@
 use core::marker::PhantomData;
 
 use crate::app::{self, Answer, App, Read, Replicated};
-use crate::machine::StateMachine;
+use crate::types::machine::StateMachine;
 
 /// Names a [`StateMachine`] as the type of a group: `Group<Machine<Kv>>`. An [`App`] needs no such
 /// wrapper.

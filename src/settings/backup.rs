@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use super::keys::{Field, Key, Kind};
 use super::value::Value;
 use super::{Settings, SettingsError, file, literal};
-use crate::archive::{BackupOptions, Destination, SecretText};
+use crate::operations::backup_store::{BackupOptions, Destination, SecretText};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 

@@ -5,7 +5,7 @@ use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::{Carrier, QuicError};
 
 use super::{Credentials, Settings, SettingsError, address, keys};
-use crate::error::StartError;
+use crate::types::error::StartError;
 
 const NAME_BYTES_MAX: usize = 255;
 

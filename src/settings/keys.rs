@@ -10,9 +10,9 @@ use paxos_transport_quic::Limits;
 
 use super::value::Value;
 use super::{Settings, backup, process};
-use crate::host::HostOptions;
-use crate::options::NodeOptions;
-use crate::remote::server::options::ServeOptions;
+use crate::low_level::host::HostOptions;
+use crate::low_level::remote::server::options::ServeOptions;
+use crate::types::options::NodeOptions;
 
 /// A setting's name in a file, such as `wal.spares`, and its meaning.
 pub(super) struct Key {

@@ -56,11 +56,11 @@ use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::process::LogFormat;
 pub use self::secret::Secret;
-use crate::archive::BackupOptions;
-use crate::audit::AuditOptions;
-use crate::host::HostOptions;
-use crate::options::NodeOptions;
-use crate::remote::server::options::ServeOptions;
+use crate::base::audit::AuditOptions;
+use crate::low_level::host::HostOptions;
+use crate::low_level::remote::server::options::ServeOptions;
+use crate::operations::backup_store::BackupOptions;
+use crate::types::options::NodeOptions;
 
 /// Everything needed to start a node or connect a remote client.
 ///

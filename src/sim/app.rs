@@ -16,8 +16,8 @@ use super::ledger::Moment;
 use super::witness::explains;
 use super::{Answer, HistoryOf, Question, Simulation, digest_of};
 use crate::app::{self, App, Context, Read, Replicated, Reply};
-use crate::codec::{Cbor, CodecError, DEFAULT_NESTING_MAX, cbor};
-use crate::machine::StateMachine;
+use crate::types::codec::{Cbor, CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::machine::StateMachine;
 
 /// The releases that all replicas are restarted with, in order.
 pub(super) const UPGRADE: &[Release] = &[Release::New];

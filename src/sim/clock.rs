@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use paxos_core::ids::{LogClock, Time};
 use paxos_core::sim::{ClockReadings, Rng};
 
-use crate::clock::{Alarm, Clock};
+use crate::base::clock::{Alarm, Clock};
 
 /// A clock that only advances when the simulator says so.
 #[derive(Clone, Debug)]

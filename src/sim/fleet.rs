@@ -22,13 +22,8 @@ use paxos_core::sim::linear::{History, OperationId, Outcome};
 use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Workload};
 use paxos_core::value::Command;
 
-use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::machine::StateMachine;
-use crate::metrics::{Cell, Meters};
-use crate::node::client::Client;
-use crate::options::NodeOptions;
-use crate::request::{Consistency, Delivery};
-use crate::shared::{Closing, Shared};
+use crate::low_level::node::client::Client;
+use crate::runtime::shared::{Closing, Shared};
 use crate::sim::host::{Common, SimHost};
 use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
@@ -39,6 +34,11 @@ use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
 use crate::sim::{Answer, HistoryOf, Question};
+use crate::types::error::{ClientError, Rejection, Uncertainty};
+use crate::types::machine::StateMachine;
+use crate::types::metrics::{Cell, Meters};
+use crate::types::options::NodeOptions;
+use crate::types::request::{Consistency, Delivery};
 
 /// Maximum request timeout, in election timeouts.
 const PATIENCE_MAX: u64 = 10;

@@ -31,31 +31,31 @@ use paxos_core::sim::{
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::mpsc;
 
-use crate::codec::CommandCodec;
-use crate::driver::Driver;
-use crate::driver::SnapshotInit;
-use crate::error::{StopReason, panic_message};
-use crate::machine::StateMachine;
-use crate::mailbox::{
+use crate::low_level::node::Node;
+use crate::low_level::node::builder::{Environment, Parts, Restored, assemble, restore_at_startup};
+use crate::low_level::node::client::Client;
+use crate::low_level::node::machine_checks::last_stored;
+use crate::runtime::driver::Driver;
+use crate::runtime::driver::SnapshotInit;
+use crate::runtime::mailbox::{
     ApplyMsg, ApplyReceiver, ApplySender, SnapshotEvent, SnapshotJob, WorkerEvent, apply_queue,
 };
-use crate::metrics::Meters;
-use crate::node::Node;
-use crate::node::builder::{Environment, Parts, Restored, assemble, restore_at_startup};
-use crate::node::client::Client;
-use crate::node::machine_checks::last_stored;
-use crate::options::NodeOptions;
-use crate::shared::Shared;
+use crate::runtime::shared::Shared;
+use crate::runtime::snapshot::image;
+use crate::runtime::switch::GroupLink;
+use crate::runtime::worker::journal::{Job, Journal};
+use crate::runtime::worker::snapshot::SnapshotWorker;
 use crate::sim::clock::SimClock;
 use crate::sim::ledger::{Ledger, Numbered};
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::{Flag, poll_to_end};
 use crate::sim::watched::Watched;
 use crate::sim::wire::Wire;
-use crate::snapshot::image;
-use crate::switch::GroupLink;
-use crate::worker::journal::{Job, Journal};
-use crate::worker::snapshot::SnapshotWorker;
+use crate::types::codec::CommandCodec;
+use crate::types::error::{StopReason, panic_message};
+use crate::types::machine::StateMachine;
+use crate::types::metrics::Meters;
+use crate::types::options::NodeOptions;
 
 /// The commit delay of half of the simulated nodes. The others have none, which is the default.
 const COMMIT_DELAY: Duration = Duration::from_micros(500);
@@ -507,7 +507,7 @@ impl<M: StateMachine> SimHost<M> {
 
     /// Begins a shutdown.
     pub(super) fn close(&self, is_graceful: bool) {
-        use crate::shared::Closing;
+        use crate::runtime::shared::Closing;
         self.shared.close(if is_graceful { Closing::Graceful } else { Closing::AtOnce });
     }
 }

@@ -23,12 +23,12 @@ use paxos_core::ids::{LogClock, ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Level, Value};
 
-use crate::codec::{CodecError, CommandCodec, Encoded};
-use crate::machine::{Batch, SnapshotError, StateMachine};
+use crate::runtime::wire::payload;
 use crate::sim::session_model::SessionModel;
 use crate::sim::turn::poll_to_end;
 use crate::sim::{Digest, digest_of};
-use crate::wire::payload;
+use crate::types::codec::{CodecError, CommandCodec, Encoded};
+use crate::types::machine::{Batch, SnapshotError, StateMachine};
 
 /// Length of the number that prefixes each command.
 const NUMBER_LEN: usize = 8;

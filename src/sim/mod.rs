@@ -96,7 +96,7 @@ pub use self::script::run_script;
 pub use self::simulation::{Failure, Report, Simulation};
 #[cfg(feature = "tables")]
 pub use self::tables::TablesInMemory;
-use crate::machine::StateMachine;
+use crate::types::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;
 

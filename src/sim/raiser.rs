@@ -17,11 +17,11 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::sim::Rng;
 use paxos_core::value::{CommandKind, Level};
 
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::node::client::Client;
+use crate::low_level::node::client::Client;
 use crate::sim::ledger::Ledger;
 use crate::sim::turn::Flag;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
 
 type Request = (Pin<Box<dyn Future<Output = ()> + Send>>, Arc<Flag>);
 

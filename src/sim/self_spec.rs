@@ -9,7 +9,7 @@ use paxos_core::sim::linear::Specification;
 
 use super::turn::poll_to_end;
 use super::{Answer, Question};
-use crate::machine::{Batch, StateMachine};
+use crate::types::machine::{Batch, StateMachine};
 
 /// Applies one command per batch. Valid for machines that ignore the batch's slot and clock.
 pub(super) struct SelfSpec<M> {

@@ -15,8 +15,8 @@ use paxos_core::ids::{RequestNumber, SessionId, Slot};
 use paxos_core::sim::linear::OperationId;
 
 use super::turn::Flag;
-use crate::error::{ClientError, Rejection};
-use crate::request::SessionRequest;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::request::SessionRequest;
 
 /// The current request, which is retried until its outcome is known.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use core::time::Duration;
 use paxos_core::session::Bounds;
 use paxos_core::sim::Rng;
 
-use crate::options::NodeOptions;
+use crate::types::options::NodeOptions;
 
 /// Draws node options, some with tiny limits.
 pub(super) fn draw_options(rng: &mut Rng) -> NodeOptions {

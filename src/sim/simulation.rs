@@ -18,8 +18,8 @@ use super::self_spec::SelfSpec;
 use super::turn::outside_runtime;
 use super::witness::explains;
 use super::{Answer, Digest, HistoryOf, Question};
-use crate::codec::{CommandCodec, Postcard};
-use crate::machine::StateMachine;
+use crate::types::codec::{CommandCodec, Postcard};
+use crate::types::machine::StateMachine;
 
 /// Number of final events shown when a failed seed is replayed.
 const EVENTS_SHOWN: usize = 60;
@@ -278,7 +278,7 @@ where
         })
     }
 
-    /// Runs one seed on [hosts](crate::host) of up to five groups, each with its own state machine
+    /// Runs one seed on [hosts](crate::low_level::host) of up to five groups, each with its own state machine
     /// and clients. Groups are created and retired, and become quiescent between the faults. The
     /// storage is always the write-ahead log.
     #[cfg(feature = "wal")]

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
 
-use crate::snapshot::mark::Mark;
+use crate::runtime::snapshot::mark::Mark;
 
 /// A sync takes fewer polls than this. Each may wait for a turn of the apply task.
 const POLLS_MAX: u64 = 8;

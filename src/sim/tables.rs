@@ -16,9 +16,9 @@ use super::cluster::ClusterSimulation;
 use super::witness::explains;
 use super::{Question, Rng, Simulation};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply};
-use crate::codec::{Cbor, DEFAULT_NESTING_MAX, cbor};
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::tables::{TableApp, Transaction, View};
+use crate::types::codec::{Cbor, DEFAULT_NESTING_MAX, cbor};
+use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 
 impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
     /// Like [`Simulation::for_app`], for a [`TableApp`] (feature `tables`). The first argument only

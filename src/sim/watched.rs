@@ -7,12 +7,12 @@ use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos_core::ids::{ReplicaId, Slot};
 
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
-use crate::node::machine_checks::implements_restore;
+use crate::low_level::node::machine_checks::implements_restore;
+use crate::runtime::snapshot::mark::Mark;
 use crate::sim::ledger::Ledger;
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::poll_to_end;
-use crate::snapshot::mark::Mark;
+use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 
 /// The state machine of one incarnation of a node. Forwards every call, but simulates its syncs.
 pub(super) struct Watched<M: StateMachine> {

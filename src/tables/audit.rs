@@ -18,11 +18,11 @@ use super::rows::Summary;
 use super::schema::Schema;
 use super::state::State;
 use crate::app::inspect::encode;
-use crate::audit::{
+use crate::base::audit::{
     Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, Measurement,
     Replayable, Standing, StateAccess, Subject,
 };
-use crate::codec::cbor::fields::hash_bytes;
+use crate::types::codec::cbor::fields::hash_bytes;
 
 /// The digest of each table that has rows.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::database::{Database, End};
 use super::rows::Fingerprints;
 use super::schema::{Declared, Schema, unsupported};
 use super::state::State;
-use crate::backup::state_files::{DROPPED_FIELDS, TABLE_NAMES};
+use crate::operations::backup::state_files::{DROPPED_FIELDS, TABLE_NAMES};
 use crate::service::StateDir;
 
 /// The number of rows at the ends of a table that every start reads.

@@ -23,8 +23,8 @@ use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinitio
 use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
 use super::rows::{Bounds, Change, Fingerprints, Head, ROW, Row, Summary, Totals};
-use crate::backup::state_files::TABLES;
-use crate::error::panic_message;
+use crate::operations::backup::state_files::TABLES;
+use crate::types::error::panic_message;
 
 type Slice = &'static [u8];
 type Table<'a> = redb::Table<'a, Slice, Slice>;

@@ -20,7 +20,7 @@ use serde::de::value::{Error, U64Deserializer};
 use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
 
 use super::schema::Value;
-use crate::codec::cbor;
+use crate::types::codec::cbor;
 
 type Name = &'static str;
 

@@ -17,8 +17,8 @@ use super::file::damaged;
 use super::rows::{PREFIX_BYTES, ROW, Row, Summary, Totals};
 use super::schema::{Schema, unsupported};
 use super::store::Store;
-use crate::machine::SnapshotStream;
 use crate::service::StateDir;
+use crate::types::machine::SnapshotStream;
 
 /// The magic and version 1.
 const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";

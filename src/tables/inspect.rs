@@ -16,8 +16,8 @@ use super::database::Database;
 use super::schema::Schema;
 use super::state::State;
 use super::view::View;
-use crate::backup::state_files::{OWNER, ROOT, TABLES, replica_dir};
-use crate::node::NodeIdentity;
+use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::state_files::{OWNER, ROOT, TABLES, replica_dir};
 use crate::service::{LOG, REPLICA};
 
 const LOAD_BYTES_MAX: usize = 1 << 20;

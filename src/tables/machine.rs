@@ -28,15 +28,15 @@ use super::view::View;
 use super::{TableApp, inspect};
 use crate::app::inspect::program;
 use crate::app::{Answer, Context, QueryHandler, Read, Reply};
-use crate::audit::StateAccess;
-use crate::blocking::spawn_blocking;
-use crate::codec::CodecError;
-use crate::error::Rejection;
-use crate::machine::files::StateFiles;
-use crate::machine::{
+use crate::base::audit::StateAccess;
+use crate::base::blocking::spawn_blocking;
+use crate::service::StateDir;
+use crate::types::codec::CodecError;
+use crate::types::error::Rejection;
+use crate::types::machine::files::StateFiles;
+use crate::types::machine::{
     Batch, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
-use crate::service::StateDir;
 
 pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
     place or one node at a time; start the `App` again, take a backup while it runs, and restore that \

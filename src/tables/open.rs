@@ -8,10 +8,10 @@ use super::machine::BELONGS_TO_APP;
 use super::schema::unsupported;
 use super::{TableApp, Tables, View};
 use crate::app::{QueryHandler, Reply};
-use crate::audit::AuditDir;
+use crate::base::audit::AuditDir;
+use crate::runtime::worker::recorder::Recorder;
 use crate::service::{AppNode, AppType, GroupType, Kinds, Opener, Sealed, ServiceError, StateDir};
 use crate::settings::Settings;
-use crate::worker::recorder::Recorder;
 
 impl<A: TableApp> Sealed for Tables<A> {}
 

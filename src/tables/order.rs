@@ -20,7 +20,7 @@ use super::key::{self, Key};
 use super::rows::{Bounds, PREFIX_BYTES};
 use super::schema::{Declared, starting_with};
 use super::view::View;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 
 /// The most keys that one check reads outside tests.
 const CHECKED_KEYS_MAX: usize = 256;

@@ -20,9 +20,9 @@ use tokio::time::timeout;
 
 use super::view::{Caller, View};
 use crate::app::{Answer, QueryHandler, Read};
-use crate::blocking::spawn_blocking;
-use crate::error::panic_message;
-use crate::machine::QueryFailure;
+use crate::base::blocking::spawn_blocking;
+use crate::types::error::panic_message;
+use crate::types::machine::QueryFailure;
 
 const QUICK_READS_MAX: usize = 16;
 /// A read is slow once it has run for this long.

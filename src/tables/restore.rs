@@ -17,9 +17,9 @@ use super::store::Store;
 use super::transaction::Transaction;
 use super::view::View;
 use crate::app;
-use crate::blocking::spawn_blocking;
-use crate::machine::SnapshotStream;
-use crate::worker::thread::on_thread;
+use crate::base::blocking::spawn_blocking;
+use crate::runtime::worker::thread::on_thread;
+use crate::types::machine::SnapshotStream;
 
 /// Enough of an image to tell its format.
 const START_BYTES: usize = 32;

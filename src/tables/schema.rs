@@ -18,9 +18,9 @@ use super::order::KeyOrder;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
 use crate::app::inspect::program;
-use crate::codec::cbor::loss::Loss;
-use crate::codec::cbor::stored::{self, Defaults};
-use crate::error::panic_message;
+use crate::types::codec::cbor::loss::Loss;
+use crate::types::codec::cbor::stored::{self, Defaults};
+use crate::types::error::panic_message;
 
 /// The most bytes of a key and its value together. redb takes three times as many.
 const ROW_BYTES_MAX: usize = 1 << 30;

@@ -10,7 +10,7 @@ use super::database::End;
 use super::rows::{self, ROW};
 use super::state::State;
 use super::store::Store;
-use crate::machine::files::{Scrubbed, StateFiles};
+use crate::types::machine::files::{Scrubbed, StateFiles};
 
 const STEP_BYTES: usize = 1 << 20;
 /// The first byte of a cursor that holds a page's number. Any other cursor is a row's key.

@@ -19,7 +19,7 @@ use super::schema::Schema;
 use super::state::State;
 use super::transaction::Transaction;
 use super::view::View;
-use crate::backup::state_files::TABLES;
+use crate::operations::backup::state_files::TABLES;
 use crate::service::StateDir;
 
 /// One part in this many of the cache holds unwritten changes. redb gets the rest.

@@ -18,26 +18,49 @@ fn code_without_tests(source: &Source) -> String {
     source.code().map(|(_, line)| line).take_while(|line| line != "mod tests {").collect()
 }
 
+/// Returns the listed module that `path`, such as `runtime::driver::Driver`, starts with.
+fn rank_of(modules: &[String], path: &str) -> Option<usize> {
+    let is_in = |module: &String| {
+        let rest = path.strip_prefix(module.as_str());
+        rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
+    };
+    modules.iter().position(is_in)
+}
+
 #[test]
 fn node_modules_import_only_from_lower_layers() {
     let modules = listed_modules("| Layer | Modules |", 1);
-    let rank = |name: &str| modules.iter().position(|module| module == name);
+    let mut count = 0;
     let mut faults = Vec::new();
     for source in all() {
         let Some(path) = source.path.strip_prefix("src/") else { continue };
-        let module = path.split(['/', '.']).next().unwrap();
-        if ["bin", "fuzzing", "lib", "manual"].contains(&module) || path.ends_with("tests.rs") {
+        let folder = path.split(['/', '.']).next().unwrap();
+        let is_list = modules.iter().any(|module| module.starts_with(&format!("{folder}::")))
+            && path == format!("{folder}/mod.rs");
+        if ["bin", "fuzzing", "lib", "manual"].contains(&folder)
+            || is_list
+            || path.ends_with("tests.rs")
+        {
             continue;
         }
-        let own = rank(module).unwrap_or_else(|| panic!("ARCHITECTURE.md lacks {module}"));
+
+        let own = rank_of(&modules, &path.replace('/', "::"));
+        let own = own.unwrap_or_else(|| panic!("ARCHITECTURE.md lacks the module of {path}"));
         for (number, line) in source.code() {
-            let imports = line.split("crate::").skip(1).filter_map(|rest| identifiers(rest).next());
-            if imports.filter_map(rank).any(|imported| imported > own) {
-                faults.push(format!("{}:{number}: {}", source.path, line.trim()));
+            for imported in line.split("crate::").skip(1) {
+                // A released path, such as `crate::node`, or a list of modules would hide the layer.
+                let is_module = imported.starts_with(|c: char| c.is_lowercase() || c == '{');
+                let rank = rank_of(&modules, imported);
+                count += usize::from(rank.is_some());
+                if rank.map_or(is_module && !path.contains("tests"), |rank| rank > own) {
+                    faults.push(format!("{}:{number}: {}", source.path, line.trim()));
+                }
             }
         }
     }
-    assert_none(&faults, "a module imports from a higher layer");
+
+    assert!(count > 1000, "found only {count} imports");
+    assert_none(&faults, "a module imports from a higher layer, or not by a listed module's path");
 }
 
 /// Returns the first segment of each path that starts with `crate::` or is in `crate::{..}`.
@@ -148,14 +171,4 @@ fn service_decisions_do_no_io() {
         }
     }
     assert_none(&faults, "a decision waits, or uses a file or a clock");
-}
-
-#[test]
-fn few_files_are_outside_a_folder() {
-    let sources = all();
-    for folder in ["src/", "src/service/"] {
-        let paths = sources.iter().filter_map(|source| source.path.strip_prefix(folder));
-        let loose: Vec<_> = paths.filter(|path| !path.contains('/')).collect();
-        assert!((1..=16).contains(&loose.len()), "{folder} has {loose:?}");
-    }
 }

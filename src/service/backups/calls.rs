@@ -8,9 +8,9 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use super::{Backups, images, lost_groups, text};
+use crate::runtime::switch::Incoming;
 use crate::service::control::calls::{self, BACKUPS};
 use crate::service::groups::Groups;
-use crate::switch::Incoming;
 
 /// The time for a call that copies a whole state. It fails earlier if the host becomes unreachable.
 const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 
-use crate::archive::{Download, Upload};
+use crate::operations::backup_store::{Download, Upload};
 
 /// The reason why a [`Dump`] could not be written or loaded.
 pub type DumpError = Box<dyn Error + Send + Sync>;

@@ -14,14 +14,14 @@ use tokio::time::timeout;
 
 use super::calls::reply;
 use super::text;
-use crate::error::MakeSnapshotError;
-use crate::machine::SnapshotStream;
-use crate::mailbox::OpenSnapshot;
-use crate::node::control;
+use crate::low_level::node::control;
+use crate::runtime::mailbox::OpenSnapshot;
+use crate::runtime::shared::Shared;
+use crate::runtime::snapshot::image::{self, ReadMode};
+use crate::runtime::switch::{CALL_BYTES_MAX, Incoming};
 use crate::service::groups::Groups;
-use crate::shared::Shared;
-use crate::snapshot::image::{self, ReadMode};
-use crate::switch::{CALL_BYTES_MAX, Incoming};
+use crate::types::error::MakeSnapshotError;
+use crate::types::machine::SnapshotStream;
 
 /// The most snapshots that are open at once. Further calls wait.
 const OPEN_MAX: usize = 32;

@@ -11,8 +11,8 @@ use paxos_storage::Wal;
 use serde::{Deserialize, Serialize};
 
 use super::GROUP_ZERO;
-use crate::backup::bootstrap::{Bootstrapper, fill, found};
-use crate::backup::{BackupError, Founded, Progress};
+use crate::operations::backup::bootstrap::{Bootstrapper, fill, found};
+use crate::operations::backup::{BackupError, Founded, Progress};
 use crate::service::directory::{create_durably, mark_as_restoring, write_json};
 use crate::service::groups::GroupSpec;
 

@@ -10,14 +10,14 @@ use super::calls::{Call, ask};
 use super::images::open_snapshot;
 use super::layout::founder_format;
 use super::{Backups, down_hosts, running_groups, text};
-use crate::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
-use crate::backup::online::{copy_survivor, create_group};
-use crate::backup::{Backup, Progress};
-use crate::blocking::spawn_blocking;
-use crate::machine::catalog;
-use crate::mailbox::{Control, OpenSnapshot};
+use crate::base::blocking::spawn_blocking;
+use crate::operations::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
+use crate::operations::backup::online::{copy_survivor, create_group};
+use crate::operations::backup::{Backup, Progress};
+use crate::runtime::mailbox::{Control, OpenSnapshot};
 use crate::service::groups::{Groups, RestoreStep};
 use crate::service::state::State;
+use crate::types::machine::catalog;
 
 /// A running replica. The greater of two without a leader is the more advanced.
 #[derive(Clone, Copy, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

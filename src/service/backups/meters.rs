@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::metrics::{MetricKind, Page};
+use crate::types::metrics::{MetricKind, Page};
 
 /// What this node knows of the scheduled backups.
 #[derive(Default)]

@@ -36,16 +36,16 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 
 pub(super) use self::calls::answer_call;
 use self::take::{Writing, take};
-use crate::admin::{Answer, BackupReport, Request};
-use crate::archive::{BackupOptions, Destination, offload};
-use crate::backup::Progress;
-use crate::metrics::Page;
+use crate::operations::admin::{Answer, BackupReport, Request};
+use crate::operations::backup::Progress;
+use crate::operations::backup_store::{BackupOptions, Destination, offload};
 use crate::service::backups::dump::DumpSlot;
 use crate::service::backups::images::OpenImages;
 use crate::service::backups::meters::BackupMeters;
 use crate::service::directory::REPLICA;
 use crate::service::groups::{Command, Groups, RestoreStep};
 use crate::service::state::State;
+use crate::types::metrics::Page;
 
 pub use self::dump::{Dump, DumpError};
 

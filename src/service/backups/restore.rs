@@ -11,10 +11,10 @@ use paxos_env::fs;
 
 use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
 use super::{GROUP_ZERO, small_disk};
-use crate::archive::{ArchiveError, BackupOptions, Destination, StoredBackup};
-use crate::backup::bootstrap::Bootstrapper;
-use crate::backup::{Backup, BackupError, Progress, state_files};
-use crate::node::NodeIdentity;
+use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::bootstrap::Bootstrapper;
+use crate::operations::backup::{Backup, BackupError, Progress, state_files};
+use crate::operations::backup_store::{ArchiveError, BackupOptions, Destination, StoredBackup};
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, PENDING, Record, create_durably};
 use crate::service::error::ServiceError;

@@ -6,8 +6,8 @@ use paxos_core::ids::ClusterId;
 use paxos_env::fs;
 
 use super::restore::RestoreOrder;
-use crate::archive::{BackupOptions, StoredBackup};
-use crate::backup::{Backup, Progress};
+use crate::operations::backup::{Backup, Progress};
+use crate::operations::backup_store::{BackupOptions, StoredBackup};
 use crate::service::blocking::blocking;
 use crate::service::error::ServiceError;
 

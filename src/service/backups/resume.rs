@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use super::layout::{COPY_DIR, DUMP_FILE, PLAN_FILE, Plan, RESTORE_DIR};
 use super::{Backups, down_hosts, text};
-use crate::admin::{Answer, Request};
-use crate::archive::{BackupOptions, StoredBackup};
-use crate::backup::Progress;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::admin::{Answer, Request};
+use crate::operations::backup::Progress;
+use crate::operations::backup_store::{BackupOptions, StoredBackup};
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::error::ServiceError;

@@ -7,13 +7,13 @@ use paxos_env::fs;
 
 use super::layout::{RESTORE_DIR, group_file};
 use super::text;
-use crate::archive::{Manifest, StoredBackup};
-use crate::backup::BackupError;
-use crate::backup::bootstrap::Bootstrapper;
-use crate::backup::parts::{self, PARTS};
-use crate::backup::state_files::{mark_as_managed, replica_dir};
-use crate::blocking::spawn_blocking;
-use crate::node::NodeIdentity;
+use crate::base::blocking::spawn_blocking;
+use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::BackupError;
+use crate::operations::backup::bootstrap::Bootstrapper;
+use crate::operations::backup::parts::{self, PARTS};
+use crate::operations::backup::state_files::{mark_as_managed, replica_dir};
+use crate::operations::backup_store::{Manifest, StoredBackup};
 use crate::service::directory::create_durably;
 
 /// A disk with this many times the backup's size holds its images and the states made from them.

@@ -12,16 +12,16 @@ use paxos_storage::inspect::Inspection;
 
 use super::layout::founder_format;
 use super::{GROUP_ZERO, text};
-use crate::backup::BackupError;
-use crate::backup::bootstrap::found;
-use crate::backup::sink::Sink;
-use crate::backup::stopped::{Extent, copy_directory};
-use crate::machine::catalog::{self, CatalogMachine as _};
-use crate::memory::MemoryNetwork;
+use crate::low_level::memory_transport::MemoryNetwork;
+use crate::operations::backup::BackupError;
+use crate::operations::backup::bootstrap::found;
+use crate::operations::backup::sink::Sink;
+use crate::operations::backup::stopped::{Extent, copy_directory};
+use crate::runtime::snapshot::image::HeadReader;
 use crate::service::groups::launch::Launch;
 use crate::service::groups::{Catalog, EmbeddedCatalog, Kinds};
 use crate::settings::Settings;
-use crate::snapshot::image::HeadReader;
+use crate::types::machine::catalog::{self, CatalogMachine as _};
 
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 

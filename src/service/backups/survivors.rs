@@ -12,11 +12,11 @@ use paxos_storage::inspect::Inspection;
 
 use super::layout::{FirstLog, Layout, PLAN_FILE, Plan, RESTORE_DIR};
 use super::{GROUP_ZERO, stored_catalog};
-use crate::backup::recover::missing;
-use crate::backup::state_files::StoredState;
-use crate::backup::stopped::{Extent, copy_directory};
-use crate::backup::{Progress, Recovery, RecoveryError, Survey, survey};
-use crate::node::NodeIdentity;
+use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::recover::missing;
+use crate::operations::backup::state_files::StoredState;
+use crate::operations::backup::stopped::{Extent, copy_directory};
+use crate::operations::backup::{Progress, Recovery, RecoveryError, Survey, survey};
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::groups::{Catalog, RestoreStep};
 
@@ -84,7 +84,7 @@ impl Survivors {
     ///
     /// # Errors
     ///
-    /// As [`crate::backup::survey`], and if the directories belong to different clusters.
+    /// As [`crate::operations::backup::survey`], and if the directories belong to different clusters.
     pub fn inspect(
         dir: &Path,
         others: &[PathBuf],

@@ -15,11 +15,11 @@ use tokio::time::{Instant, sleep};
 use super::calls::{Call, ask};
 use super::layout::{DUMP_FILE, Layout, group_file};
 use super::{Backups, GROUP_ZERO, running_groups, text};
-use crate::archive::{
+use crate::operations::backup::file::Encoder;
+use crate::operations::backup::{BackupOrigin, BackupSource, Progress};
+use crate::operations::backup_store::{
     BackupId, Destination, FileEntry, Manifest, Unreadable, Upload, next_position,
 };
-use crate::backup::file::Encoder;
-use crate::backup::{BackupOrigin, BackupSource, Progress};
 use crate::service::groups::{GroupError, Groups};
 use crate::service::protocol::profile::wall_millis;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use paxos_core::ids::ReplicaId;
 use tokio::time::timeout;
 
-use crate::switch::{CallError, Switch};
+use crate::runtime::switch::{CallError, Switch};
 
 /// The service numbers in requests.
 pub(crate) const APPLICATION: u64 = 0;

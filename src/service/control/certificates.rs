@@ -7,12 +7,12 @@ use paxos_env::time;
 use paxos_transport_quic::{ClusterCredentials, Identity};
 use tokio::time::sleep;
 
-use crate::blocking::spawn_blocking;
-use crate::metrics::Page;
-use crate::problem::{Problem, Problems};
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::{Problem, Problems};
 use crate::service::directory::SavedCredentials;
 use crate::service::directory::credentials;
 use crate::service::error::ServiceError;
+use crate::types::metrics::Page;
 
 /// How often the files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use std::path::{self, Path};
 use paxos_env::fs::File;
 use paxos_transport_quic::{ClusterCredentials, Identity, IdentityError};
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::directory::{Directory, SavedCredentials};
 use crate::service::error::ServiceError;
 use crate::settings::{Credentials, Secret, Settings, SettingsError};

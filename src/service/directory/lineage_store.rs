@@ -11,13 +11,13 @@ use paxos_core::port::Format;
 use paxos_env::time;
 use tokio::sync::watch;
 
-use crate::backup::recover::kept_clusters;
-use crate::error::StopReason;
+use crate::operations::backup::recover::kept_clusters;
 use crate::service::blocking::blocking;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::protocol::profile::{Origin, Source, wall_millis};
+use crate::types::error::StopReason;
 
 /// Clones share the lineage. They do not keep the directory locked.
 #[derive(Clone)]

@@ -40,7 +40,7 @@ use paxos_transport_quic::Identity;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::state_files::delete;
+use crate::operations::backup::state_files::delete;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Origin, Source, wall_millis};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use paxos_core::port::Format;
 use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
-use crate::backup::recover::{kept_clusters, unfinished_log};
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::backup::recover::{kept_clusters, unfinished_log};
 use crate::service::directory::{Directory, Record, credentials, lineage_store, storage};
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;

@@ -24,21 +24,21 @@ use tokio::time::timeout;
 
 use self::files::InUse;
 use self::replacement::{Reopener, Replacement, STAND_INS, has_peers};
-use crate::backup::parts::{self, PARTS};
-use crate::backup::state_files::{
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::Problem;
+use crate::low_level::host::{GroupBuilder, Host, HostError};
+use crate::low_level::node::{Node, NodeIdentity};
+use crate::operations::backup::parts::{self, PARTS};
+use crate::operations::backup::state_files::{
     DAMAGED, OWNER, TABLES, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
 };
-use crate::blocking::spawn_blocking;
-use crate::error::{StartError, StopReason};
-use crate::host::{GroupBuilder, Host, HostError};
-use crate::machine::StateMachine;
-use crate::machine::files::StateFiles;
-use crate::node::{Node, NodeIdentity};
-use crate::problem::Problem;
+use crate::runtime::shared::{Closing, Shared};
+use crate::runtime::snapshot::mark::Mark;
 use crate::service::directory::{REPLICA, create_durably, write_atomically};
 use crate::settings::Settings;
-use crate::shared::{Closing, Shared};
-use crate::snapshot::mark::Mark;
+use crate::types::error::{StartError, StopReason};
+use crate::types::machine::StateMachine;
+use crate::types::machine::files::StateFiles;
 
 /// The error number of a failed device. It has no [`ErrorKind`].
 const EIO: i32 = 5;

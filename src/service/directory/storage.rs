@@ -20,11 +20,11 @@ use paxos_core::port::{
 use paxos_storage::Wal;
 use paxos_storage::scrub::Scrubber;
 
-use crate::error::StartError;
 use crate::service::blocking::blocking;
 use crate::service::directory::{AdapterRecord, Directory, Record};
 use crate::service::error::ServiceError;
 use crate::settings::Settings;
+use crate::types::error::StartError;
 
 const REPLACE: &str = "move the directory away while a majority of the nodes is running, and this \
                        node joins again. Keep the old data until it is ready, because a quorum \

@@ -9,6 +9,7 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 use tokio::time::{sleep, timeout};
 
+use crate::runtime::switch::Switch;
 use crate::service::control::calls;
 use crate::service::control::exchange::describe;
 use crate::service::gossip::{Gossip, ROUND_INTERVAL, choose, send_over_link};
@@ -16,7 +17,6 @@ use crate::service::membership::address::record;
 use crate::service::protocol::addresses::has_address;
 use crate::service::protocol::description::View;
 use crate::service::protocol::gossip_table::Table;
-use crate::switch::Switch;
 
 /// Returns the published addresses that the membership lacks.
 pub(super) fn learned(table: &Table, view: &View) -> BTreeMap<ReplicaId, String> {

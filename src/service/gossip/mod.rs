@@ -21,6 +21,7 @@ use paxos_core::port::Format;
 use paxos_env::{random, time};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use crate::runtime::switch::Switch;
 use crate::service::control::{calls, exchange};
 use crate::service::error::OperationError;
 use crate::service::gossip::leaders::LeaderHints;
@@ -31,7 +32,6 @@ use crate::service::protocol::gossip_table::{LOAD_BYTES_MAX, Table, Update};
 use crate::service::protocol::message::{Request, Response};
 use crate::service::state::{Phase, State};
 use crate::settings::Settings;
-use crate::switch::Switch;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// While a host is missing, the time between control connections to an address without a link.

@@ -9,15 +9,15 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::membership::Membership;
 
-use crate::admin::{
+use crate::low_level::host::Host;
+use crate::operations::admin::{
     Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, HostReport, MoveReport,
     RetireReport,
 };
-use crate::host::Host;
-use crate::metrics::Page;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{Command, GroupError, Groups, MAIN_KIND, Placement};
+use crate::types::metrics::Page;
 
 fn fault(error: &GroupError) -> Fault {
     let is_elsewhere = matches!(error, GroupError::NotHere { .. });

@@ -10,13 +10,13 @@ use paxos_core::ids::Slot;
 use paxos_core::membership::Membership;
 use tokio::sync::watch;
 
-use crate::admin::{Forward, Handler};
-use crate::error::{ClientError, StopReason};
-use crate::machine::StateMachine;
-use crate::node::client::Client;
-use crate::node::{Node, NodeIdentity};
-use crate::shared::Shared;
-use crate::status::{Leadership, NodeEventState, NodeStatus};
+use crate::low_level::node::client::Client;
+use crate::low_level::node::{Node, NodeIdentity};
+use crate::operations::admin::{Forward, Handler};
+use crate::runtime::shared::Shared;
+use crate::runtime::status::{Leadership, NodeEventState, NodeStatus};
+use crate::types::error::{ClientError, StopReason};
+use crate::types::machine::StateMachine;
 
 /// The replica, once it runs. Its methods are those of [`Node`] and [`Client`].
 pub(crate) struct AnyReplica {

@@ -4,10 +4,10 @@ use core::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::shared::Shared;
+use crate::low_level::node::Node;
+use crate::low_level::node::client::Client;
+use crate::runtime::shared::Shared;
+use crate::types::machine::StateMachine;
 
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 

@@ -4,11 +4,11 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, watch};
 
 use crate::app::Replicated;
-use crate::error::ClientError;
-use crate::node::Node;
-use crate::node::client::Client;
+use crate::low_level::node::Node;
+use crate::low_level::node::client::Client;
+use crate::runtime::status::NodeEventState;
 use crate::service::groups::{Catalog, Command, GroupError};
-use crate::status::NodeEventState;
+use crate::types::error::ClientError;
 
 /// The catalog's reply to a command.
 pub(super) type Outcome = Result<(), GroupError>;

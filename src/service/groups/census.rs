@@ -13,10 +13,10 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use tokio::time::{sleep, timeout};
 
+use crate::runtime::shared::Shared;
+use crate::runtime::switch::{CallError, Incoming};
 use crate::service::control::calls;
 use crate::service::groups::Groups;
-use crate::shared::Shared;
-use crate::switch::{CallError, Incoming};
 
 /// How often a host checks whether its replicas have started, before it answers.
 const POLL_PAUSE: Duration = Duration::from_millis(20);

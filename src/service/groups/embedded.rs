@@ -14,16 +14,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot};
 
-use crate::codec::cbor;
-use crate::error::{ClientError, Uncertainty};
-use crate::machine::StateMachine;
-use crate::machine::catalog::{self, CatalogMachine};
-use crate::node::Node;
-use crate::node::client::Client;
+use crate::low_level::node::Node;
+use crate::low_level::node::client::Client;
+use crate::runtime::shared::Shared;
 use crate::service::groups::catalog_log::{CatalogLog, Outcome};
 use crate::service::groups::error::numbers;
 use crate::service::groups::{Catalog, Command, GroupError};
-use crate::shared::Shared;
+use crate::types::codec::cbor;
+use crate::types::error::{ClientError, Uncertainty};
+use crate::types::machine::StateMachine;
+use crate::types::machine::catalog::{self, CatalogMachine};
 
 /// More than the catalog's types need.
 const NESTING_MAX: usize = 64;

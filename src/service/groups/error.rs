@@ -3,7 +3,7 @@
 use paxos_core::ids::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use crate::error::ClientError;
+use crate::types::error::ClientError;
 
 /// A group could not be created, retired, moved or found.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]

@@ -7,11 +7,11 @@ use paxos_core::ids::{Epoch, Slot};
 use paxos_core::value::{CommandKind, Level};
 use tokio::time::{Instant, sleep};
 
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::shared::Shared;
-use crate::worker::apply::SWEEP_INTERVAL;
+use crate::low_level::node::Node;
+use crate::low_level::node::client::Client;
+use crate::runtime::shared::Shared;
+use crate::runtime::worker::apply::SWEEP_INTERVAL;
+use crate::types::machine::StateMachine;
 
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How long commands wait for a founder that is down, once there is a leader.

@@ -16,13 +16,13 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use crate::problem::{Problem, Severity};
+use crate::base::problem::{Problem, Severity};
+use crate::runtime::switch::CallError;
 use crate::service::control::calls;
 use crate::service::groups::Groups;
 use crate::service::groups::error::numbers;
 use crate::service::groups::removal::name_groups;
 use crate::service::groups::survey::{Condition, Finding, Survey, diagnose};
-use crate::switch::CallError;
 
 /// The pause between two scans. It grows with the groups, so that an idle host stays nearly idle.
 const SCAN_PAUSE: Duration = Duration::from_millis(200);

@@ -13,9 +13,9 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
 use tokio::time::{Instant, sleep};
 
-use crate::machine::catalog::LEVEL;
 use crate::service::groups::moves::{leads, settled};
 use crate::service::groups::{Command, GroupError, Groups, RosterChange};
+use crate::types::machine::catalog::LEVEL;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -15,19 +15,19 @@ use paxos_core::value::{CommandKind, Level};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::admin::Handler;
 use crate::app::{App, Query, QueryHandler, Replicated};
-use crate::codec::{Cbor, Postcard};
-use crate::error::ClientError;
-use crate::host::{GroupBuilder, Host};
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
+use crate::low_level::host::{GroupBuilder, Host};
+use crate::low_level::node::Node;
+use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
+use crate::operations::admin::Handler;
+use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{auto_raise, first_level};
 use crate::service::types::AppType;
 use crate::settings::{Codec, Settings};
-use crate::shared::Shared;
+use crate::types::codec::{Cbor, Postcard};
+use crate::types::error::ClientError;
+use crate::types::machine::StateMachine;
 
 /// A node whose state machine may be of any type.
 pub(crate) trait AnyNode: Any + Send + Sync {

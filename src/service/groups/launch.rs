@@ -8,10 +8,7 @@ use paxos_core::ids::GroupId;
 use paxos_core::port::{Storage, Transport};
 
 use crate::app::Replicated;
-use crate::codec::{Cbor, Postcard};
-use crate::host::{Host, HostError};
-use crate::machine::StateMachine;
-use crate::machine::catalog::CatalogMachine;
+use crate::low_level::host::{Host, HostError};
 use crate::service::directory::opened::GroupSupport;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::error::ServiceError;
@@ -21,6 +18,9 @@ use crate::service::groups::{
     first_level,
 };
 use crate::settings::{Codec, Settings};
+use crate::types::codec::{Cbor, Postcard};
+use crate::types::machine::StateMachine;
+use crate::types::machine::catalog::CatalogMachine;
 
 /// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
 /// quiesce and an election, at under 200 bytes a frame.

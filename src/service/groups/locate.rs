@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, ReplicaId};
 
+use crate::runtime::shared::{Shared, Transition};
+use crate::runtime::status::Leadership;
 use crate::service::groups::{GroupError, Groups, Kind};
-use crate::shared::{Shared, Transition};
-use crate::status::Leadership;
 
 impl Groups {
     pub(crate) fn current_id(&self, group: GroupId) -> GroupId {

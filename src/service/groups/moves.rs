@@ -16,10 +16,10 @@ use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
-use crate::node::control::{reconfigure_from, transfer};
+use crate::low_level::node::control::{reconfigure_from, transfer};
+use crate::runtime::shared::Shared;
+use crate::runtime::status::Leadership;
 use crate::service::groups::{Command, Groups};
-use crate::shared::Shared;
-use crate::status::Leadership;
 
 /// The pause after a failed step. It doubles this many times, and then the failure is logged.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -19,14 +19,14 @@ use paxos_core::membership::Change;
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::replica_ids::host_of;
-use crate::node::control::reconfigure_from;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::low_level::node::control::reconfigure_from;
+use crate::runtime::switch::Incoming;
 use crate::service::control::calls;
 use crate::service::groups::Groups;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::moves::{leads, settled};
-use crate::switch::Incoming;
+use crate::types::cluster::replica_ids::host_of;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);

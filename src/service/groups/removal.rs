@@ -6,12 +6,12 @@ use std::sync::Arc;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
-use crate::admin::has_quorum;
-use crate::cluster::replica_ids::RETURNED_ID_MIN;
+use crate::operations::admin::has_quorum;
 use crate::service::groups::census::Census;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::next_change;
 use crate::service::groups::{Catalog, GroupError, Groups};
+use crate::types::cluster::replica_ids::RETURNED_ID_MIN;
 
 /// Returns `listed`, and the memberships that follow it on the way to `target`. The group may have
 /// reached one of them without the catalog knowing yet.

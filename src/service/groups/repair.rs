@@ -9,7 +9,7 @@ use futures::future::join_all;
 use paxos_core::ids::ReplicaId;
 use tokio::time::sleep;
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::leads;
 use crate::service::groups::{Command, GroupError, Groups, RosterChange};

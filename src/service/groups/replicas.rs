@@ -25,9 +25,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::audit::{AuditDir, Standing};
-use crate::error::{ClientError, Rejection, panic_message};
-use crate::host::{Host, HostError};
+use crate::base::audit::{AuditDir, Standing};
+use crate::low_level::host::{Host, HostError};
+use crate::runtime::shared::{Closing, Shared};
+use crate::runtime::worker::recorder::Recorder;
 use crate::service::directory::state_dir::{StateDir, delete_retired};
 use crate::service::groups::catalog::{Entry, check_id};
 use crate::service::groups::catalog_log::CatalogLog;
@@ -38,8 +39,7 @@ use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::rebuild::RebuildDelays;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::settings::Settings;
-use crate::shared::{Closing, Shared};
-use crate::worker::recorder::Recorder;
+use crate::types::error::{ClientError, Rejection, panic_message};
 
 /// The number of replicas that restore their state at once. Each may use a thread for that.
 const STARTS_MAX: usize = 32;

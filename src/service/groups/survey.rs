@@ -3,8 +3,8 @@
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
-use crate::admin::{Diagnosis, LeaderContact, has_quorum};
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::admin::{Diagnosis, LeaderContact, has_quorum};
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::damage::STATE_REPAIR;
 use crate::service::groups::rebuild::damage_problem;

@@ -6,9 +6,9 @@ use core::time::Duration;
 use paxos_core::ids::SessionId;
 
 use crate::app::Query;
-use crate::error::ClientError;
-use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
+use crate::types::error::ClientError;
+use crate::types::request::{Applied, Consistency, SessionRequest};
 
 /// A client of an [`App`](crate::App) in a program that runs no replica, created by [`crate::connect`].
 ///

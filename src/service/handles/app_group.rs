@@ -4,10 +4,10 @@ use core::fmt;
 use std::sync::Arc;
 
 use crate::app::{App, Replicated};
-use crate::error::ClientError;
-use crate::node::Node;
-use crate::request::Consistency;
+use crate::low_level::node::Node;
 use crate::service::routing::{Changes, Group, Routing, SessionToken};
+use crate::types::error::ClientError;
+use crate::types::request::Consistency;
 
 /// This host's replica of a group that runs an [`App`], returned by [`crate::HostService::app`].
 /// Cheap to clone. Its methods behave like those of [`crate::AppNode`].

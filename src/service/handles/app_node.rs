@@ -7,12 +7,12 @@ use core::time::Duration;
 use paxos_core::ids::{SessionId, Slot};
 
 use crate::app::{Query, QueryHandler};
-use crate::error::ClientError;
-use crate::node::command_stream::CommandStream;
-use crate::request::{Applied, Consistency, SessionRequest};
+use crate::low_level::node::command_stream::CommandStream;
 use crate::service::error::ServiceError;
 use crate::service::handles::service::Service;
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
+use crate::types::error::ClientError;
+use crate::types::request::{Applied, Consistency, SessionRequest};
 
 /// A node that replicates an [`App`](crate::App), started by [`crate::open`]. Cheap to clone.
 /// `open_tables` returns one too, whose reads get a `View` of the tables.

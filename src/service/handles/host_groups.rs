@@ -6,16 +6,16 @@ use std::sync::Arc;
 use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::time::timeout;
 
-use crate::admin::{Diagnosis, LeaderContact};
 use crate::app::App;
-use crate::cluster::replica_ids::RETURNED_ID_MIN;
-use crate::machine::StateMachine;
-use crate::node::Node;
+use crate::low_level::node::Node;
+use crate::operations::admin::{Diagnosis, LeaderContact};
+use crate::runtime::status::Leadership;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
 use crate::service::handles::app_group::AppGroup;
 use crate::service::handles::host_service::HostService;
 use crate::service::routing::{Group, GroupType, lookup};
-use crate::status::Leadership;
+use crate::types::cluster::replica_ids::RETURNED_ID_MIN;
+use crate::types::machine::StateMachine;
 
 impl HostService {
     /// Creates a group of a registered kind in different zones and on the least loaded hosts, with

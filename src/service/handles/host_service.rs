@@ -10,10 +10,10 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, Membership};
 use tokio::time::sleep;
 
-use crate::admin::{DecommissionStep, Probes};
-use crate::capacity::{MemoryUsage, Shortage};
-use crate::host::Host;
-use crate::problem::Problems;
+use crate::base::problem::Problems;
+use crate::low_level::host::Host;
+use crate::operations::admin::{DecommissionStep, Probes};
+use crate::runtime::switch::CallError;
 use crate::service::backups::Dump;
 use crate::service::control::calls;
 use crate::service::error::{OperationError, ServiceError};
@@ -25,7 +25,7 @@ use crate::service::routing::gateway;
 use crate::service::server::Parts;
 use crate::service::state::health::Health;
 use crate::service::state::{POLL_PAUSE, Phase};
-use crate::switch::CallError;
+use crate::types::capacity::{MemoryUsage, Shortage};
 
 /// A node with all its groups, from [`crate::Service::host`] or [`crate::Opener::host`]. Cheap to
 /// clone.
@@ -226,7 +226,7 @@ impl HostService {
     }
 
     /// Renders the host's metrics as Prometheus text, to be served as
-    /// [`crate::metrics::CONTENT_TYPE`]. Its size does not depend on the number of groups.
+    /// [`crate::types::metrics::CONTENT_TYPE`]. Its size does not depend on the number of groups.
     pub fn prometheus(&self) -> String {
         self.parts.prometheus()
     }

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use crate::app::{App, Replicated};
-use crate::machine::StateMachine;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::error::ServiceError;
 use crate::service::groups::Kinds;
@@ -14,6 +13,7 @@ use crate::service::handles::host_service::HostService;
 use crate::service::handles::service::Service;
 use crate::service::lifecycle::runner;
 use crate::settings::Settings;
+use crate::types::machine::StateMachine;
 
 /// Starts a node that [`open`](crate::open) cannot: one with further groups, or with another kind of
 /// state machine. All found and join clusters in the same way, and none waits for its peers.

@@ -11,12 +11,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::admin::Probes;
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::problem::Problems;
+use crate::base::problem::Problems;
+use crate::low_level::node::Node;
+use crate::low_level::node::client::Client;
+use crate::operations::admin::Probes;
+use crate::runtime::status::{Changed, NodeStatus};
 use crate::service::error::{OperationError, ServiceError};
 use crate::service::handles::host_service::HostService;
 use crate::service::leading::{self, LeaderTask, Leading};
@@ -25,7 +24,8 @@ use crate::service::membership::forward;
 use crate::service::routing::{Group, Machine, gateway};
 use crate::service::server::Parts;
 use crate::service::state::health::Health;
-use crate::status::{Changed, NodeStatus};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
 
 /// A node started by [`crate::Opener::machine`], or behind an [`crate::AppNode`]. Cheap to clone.
 ///
@@ -149,7 +149,7 @@ impl<M: StateMachine> Service<M> {
     }
 
     /// Renders the node's metrics as Prometheus text, to be served as
-    /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member they only cover its health.
+    /// [`crate::types::metrics::CONTENT_TYPE`]. Until the node is a member they only cover its health.
     pub fn prometheus(&self) -> String {
         self.parts.prometheus()
     }

@@ -15,12 +15,12 @@ use paxos_core::ids::GroupId;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::metrics::Page;
+use crate::runtime::status::Leadership;
 use crate::service::groups::{AnyNode, GroupError, Groups};
 use crate::service::leading::supervisor::Supervisor;
 use crate::service::lineage::tokens;
 use crate::service::state::State;
-use crate::status::Leadership;
+use crate::types::metrics::Page;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How often a host without a replica looks whether one has arrived.

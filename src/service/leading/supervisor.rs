@@ -13,9 +13,9 @@ use paxos_core::ids::GroupId;
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
-use crate::error::panic_message;
-use crate::metrics::Page;
-use crate::problem::{Problem, Problems, Severity};
+use crate::base::problem::{Problem, Problems, Severity};
+use crate::types::error::panic_message;
+use crate::types::metrics::Page;
 
 const PROBLEM: &str = "leader_task_panicked";
 const PAUSE_MIN: Duration = Duration::from_millis(100);

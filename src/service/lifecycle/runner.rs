@@ -13,10 +13,9 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::admin::AdminServing;
-use crate::blocking::spawn_blocking;
-use crate::error::{StopReason, panic_message};
-use crate::problem::Problem;
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::Problem;
+use crate::operations::admin::AdminServing;
 use crate::service::backups::{self, schedule};
 use crate::service::blocking::blocking;
 use crate::service::control::certificates::{self, Role};
@@ -39,6 +38,7 @@ use crate::service::server::admin::serve_admin;
 use crate::service::server::{Parts, calls, connections};
 use crate::service::state::Phase;
 use crate::settings::Settings;
+use crate::types::error::{StopReason, panic_message};
 
 /// The pause after the directory could not be marked.
 const MARK_PAUSE: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use paxos_core::ids::ClusterId;
 use paxos_core::membership::Membership;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::control::{exchange, peers};
 use crate::service::lineage::conflict::Conflict;
 use crate::service::lineage::verdict::{Verdict, judge};

@@ -5,7 +5,7 @@ use std::path::Path;
 use paxos_core::ids::ClusterId;
 use paxos_env::time;
 
-use crate::admin::SupersedeReport;
+use crate::operations::admin::SupersedeReport;
 use crate::service::directory::Directory;
 use crate::service::directory::opened::read_replica;
 use crate::service::error::ServiceError;
@@ -17,7 +17,7 @@ use crate::service::protocol::profile::wall_millis;
 const NO_CLUSTER: &str = "this node is empty; give the order to a node whose data is to be kept";
 
 /// Orders the cluster of the stopped node in `dir` to replace `clusters`, as `paxosctl supersede`
-/// does. A running node takes [`crate::admin::Request::Supersede`]. Blocks on the disk.
+/// does. A running node takes [`crate::operations::admin::Request::Supersede`]. Blocks on the disk.
 ///
 /// Their nodes stop when they hear of it, and keep their directories. Their writes are not merged.
 ///

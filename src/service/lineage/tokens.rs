@@ -7,12 +7,12 @@ use paxos_core::ids::GroupId;
 use paxos_env::time;
 use tokio::time::sleep;
 
-use crate::mailbox::Control;
+use crate::runtime::mailbox::Control;
+use crate::runtime::shared::Shared;
+use crate::runtime::status::Leadership;
 use crate::service::protocol::orders::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::service::protocol::profile::wall_millis;
 use crate::service::state::State;
-use crate::shared::Shared;
-use crate::status::Leadership;
 
 const RAISE_PAUSE: Duration = Duration::from_millis(20);
 

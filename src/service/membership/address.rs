@@ -10,8 +10,8 @@ use paxos_core::membership::{Change, Member};
 use paxos_transport_quic::Caller;
 use tokio::time::{Instant, sleep};
 
-use crate::node::control;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::low_level::node::control;
 use crate::service::control::{exchange, peers};
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;

@@ -8,10 +8,10 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
 
-use crate::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
+use crate::operations::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
+use crate::runtime::status::Changed;
 use crate::service::membership::{decommission, forward};
 use crate::service::state::State;
-use crate::status::Changed;
 
 /// Lets the admin endpoint of a follower accept changes and transfers.
 pub(crate) struct AdminForward(pub(crate) Arc<State>);

@@ -5,7 +5,6 @@ use core::time::Duration;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
 
-use crate::cluster::standby::is_standby;
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
@@ -13,6 +12,7 @@ use crate::service::membership::policy::as_standby;
 use crate::service::membership::{Members, voters};
 use crate::service::protocol::addresses::has_address;
 use crate::service::state::{Phase, State};
+use crate::types::cluster::standby::is_standby;
 
 /// Adds the empty node that has `key` and listens at `address`, unless it is a member already.
 pub(crate) async fn admit(

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use paxos_transport_quic::Carrier;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::control::{exchange, peers};
 use crate::service::directory::Directory;
 use crate::service::lineage::conflict::{self, Conflict};

@@ -13,14 +13,14 @@ use paxos_core::output::Halt;
 use paxos_core::quorum::QuorumRule;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{DecommissionReport, DecommissionStep};
-use crate::cluster::standby::is_standby;
-use crate::error::StopReason;
+use crate::operations::admin::{DecommissionReport, DecommissionStep};
 use crate::service::error::OperationError;
 use crate::service::groups::{Command, Groups, RosterChange};
 use crate::service::membership::admit;
 use crate::service::membership::forward::{self, group_error};
 use crate::service::state::State;
+use crate::types::cluster::standby::is_standby;
+use crate::types::error::StopReason;
 
 /// The longest time for which [`DecommissionStep::Wait`] holds its report.
 const WAIT_MAX: Duration = Duration::from_secs(1);

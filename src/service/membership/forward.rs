@@ -8,15 +8,15 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::output::Halt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::error::{ReconfigureError, StopReason, TransferError};
-use crate::node::control;
+use crate::low_level::node::control;
+use crate::runtime::status::Changed;
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::GroupError;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::protocol::message::{Request, Response};
 use crate::service::state::State;
-use crate::status::Changed;
+use crate::types::error::{ReconfigureError, StopReason, TransferError};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 

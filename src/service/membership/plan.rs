@@ -12,7 +12,7 @@ use paxos_core::port::Format;
 use paxos_transport_quic::listen_address;
 use ring::digest::{Context, SHA256};
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::protocol::addresses::{canonical, has_address};
 use crate::service::protocol::description::{Description, Round, Standing, View, answers};
 use crate::service::protocol::profile::Profile;

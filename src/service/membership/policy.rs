@@ -9,11 +9,11 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, Member, Membership, OBSERVERS_MAX};
 use paxos_core::quorum::QuorumRule;
 
-use crate::cluster::standby::{is_standby, marker};
 use crate::service::groups::Roster;
 use crate::service::protocol::addresses::has_address;
 use crate::service::protocol::presence::Presence;
 use crate::settings::Settings;
+use crate::types::cluster::standby::{is_standby, marker};
 
 /// The fewest voters that survive a failure. No automatic change reduces the voters below this.
 const VOTERS_MIN: usize = 3;

@@ -17,8 +17,7 @@ use paxos_core::membership::Change;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::has_quorum;
-use crate::error::StartError;
+use crate::operations::admin::has_quorum;
 use crate::service::blocking::blocking;
 use crate::service::control::{exchange, network, peers};
 use crate::service::directory::opened::{GroupSupport, Opened, open_directory};
@@ -28,6 +27,7 @@ use crate::service::membership::forward::group_error;
 use crate::service::protocol::message::{Request, Response};
 use crate::service::state::State;
 use crate::settings::Settings;
+use crate::types::error::StartError;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How many request timeouts a node waits for the others, which may be starting too.

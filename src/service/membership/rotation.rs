@@ -18,7 +18,7 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::problem::Problem;
+use crate::base::problem::Problem;
 use crate::service::membership::Members;
 
 const CHECK_PAUSE: Duration = Duration::from_secs(1);

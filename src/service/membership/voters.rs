@@ -8,9 +8,8 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::quorum::QuorumRule;
 use tokio::time::sleep;
 
-use crate::cluster::standby::is_standby;
-use crate::node::control;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::low_level::node::control;
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
@@ -19,6 +18,7 @@ use crate::service::membership::{Members, forward};
 use crate::service::protocol::presence::Presence;
 use crate::service::reporter::Reporter;
 use crate::service::state::State;
+use crate::types::cluster::standby::is_standby;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBLEM: &str = "awaiting_replacement";

@@ -8,10 +8,10 @@ use paxos_core::membership::{Change, KeyPin};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::runtime::status::Changed;
 use crate::service::error::OperationError;
 use crate::service::protocol::description::Description;
 use crate::service::protocol::gossip_table::Update;
-use crate::status::Changed;
 
 /// The longest time that a node holds a [`Request::Watch`].
 pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);

@@ -18,12 +18,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::error::Rejection;
-use crate::machine::StateMachine;
-use crate::problem::Problems;
-use crate::remote::client::RemoteClient;
-use crate::remote::client::channel::Connection;
-use crate::remote::client::options::RemoteOptions;
+use crate::base::problem::Problems;
+use crate::low_level::remote::client::RemoteClient;
+use crate::low_level::remote::client::channel::Connection;
+use crate::low_level::remote::client::options::RemoteOptions;
 use crate::service::blocking::blocking;
 use crate::service::control::certificates::{self, Role};
 use crate::service::control::{exchange, network};
@@ -34,6 +32,8 @@ use crate::service::protocol::message::{Request, Response, WATCH_TIMEOUT};
 use crate::service::protocol::profile::Names;
 use crate::service::routing::{NO_MAIN_GROUP, command_codec, remote_options};
 use crate::settings::{Settings, SettingsError};
+use crate::types::error::Rejection;
+use crate::types::machine::StateMachine;
 
 /// The pause after asking all members.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);

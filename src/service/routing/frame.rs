@@ -4,7 +4,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
-use crate::remote::wire::{self, Answer, Done, Frame, LENGTH_BYTES, Outcome, Request};
+use crate::low_level::remote::wire::{self, Answer, Done, Frame, LENGTH_BYTES, Outcome, Request};
 use crate::service::types::short_name;
 
 const VERSION: u8 = 1;

@@ -14,14 +14,14 @@ use super::frame::{Description, Origin};
 use super::router::Router;
 use super::versions::LogId;
 use super::{MAIN_GROUP, NO_MAIN_GROUP, Routing};
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::remote::client::routed::Route as _;
-use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec, Requester};
-use crate::remote::server::serve;
-use crate::remote::wire::{Operation, Outcome, Request};
+use crate::low_level::remote::client::routed::Route as _;
+use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCodec, Requester};
+use crate::low_level::remote::server::serve;
+use crate::low_level::remote::wire::{Operation, Outcome, Request};
 use crate::service::groups::MAIN_KIND;
 use crate::service::groups::any_replica::AnyReplica;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
 
 /// The most links of remote clients that wait to be served.
 const CLIENT_BACKLOG: usize = 16;

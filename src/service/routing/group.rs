@@ -10,13 +10,13 @@ use paxos_core::ids::{GroupId, ReplicaId, SessionId};
 
 use super::target::{Hosted, Pinned, Target};
 use super::{GroupType, MAIN_GROUP, Routing};
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::remote::client::session::random_id;
-use crate::request::{Applied, Delivery, SessionRequest};
+use crate::low_level::node::Node;
+use crate::low_level::remote::client::session::random_id;
 use crate::service::groups::GroupError;
 use crate::service::leading::{self, LeaderTask, Leading};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::{Applied, Delivery, SessionRequest};
 
 /// A handle of one group, wherever its replicas are. Cheap to clone.
 ///

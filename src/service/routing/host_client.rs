@@ -11,18 +11,18 @@ use paxos_env::time;
 use super::frame::Description;
 use super::target::{Remote, Target};
 use super::{Group, GroupType, MAIN_GROUP, command_codec};
-use crate::error::{ClientError, Rejection};
-use crate::remote::after;
-use crate::remote::client::RemoteClient;
-use crate::remote::client::calls::Timeouts;
-use crate::remote::client::channel::{Channel, Connection};
-use crate::remote::client::routed::{RoutedChannel, Sessions};
-use crate::remote::wire::Operation;
+use crate::low_level::remote::after;
+use crate::low_level::remote::client::RemoteClient;
+use crate::low_level::remote::client::calls::Timeouts;
+use crate::low_level::remote::client::channel::{Channel, Connection};
+use crate::low_level::remote::client::routed::{RoutedChannel, Sessions};
+use crate::low_level::remote::wire::Operation;
 use crate::service::error::ServiceError;
 use crate::service::groups::GroupError;
 use crate::service::routing::connector::{self, Wanted};
 use crate::service::types::short_name;
 use crate::settings::{Codec, Settings};
+use crate::types::error::{ClientError, Rejection};
 
 /// Half of the requests that a link carries by default, so that a group without a leader leaves
 /// room for the others.

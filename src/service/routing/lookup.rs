@@ -11,12 +11,12 @@ use super::frame::Origin;
 use super::router::Router;
 use super::target::{Hosted, Target};
 use super::{Group, GroupType, MAIN_GROUP, NO_MAIN_GROUP, Routing, command_codec};
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::remote::client::RemoteClient;
-use crate::remote::client::routed::RoutedChannel;
+use crate::low_level::node::Node;
+use crate::low_level::remote::client::RemoteClient;
+use crate::low_level::remote::client::routed::RoutedChannel;
 use crate::service::groups::{GroupError, Groups};
 use crate::service::state::State;
+use crate::types::machine::StateMachine;
 
 /// How long a lookup waits for a local replica that is starting, as it is right after its creation.
 const START_TIMEOUT: Duration = Duration::from_secs(1);

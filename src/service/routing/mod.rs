@@ -35,16 +35,16 @@ pub use self::host_client::{HostClient, connect_host};
 pub(super) use self::serve::answer_call;
 pub use self::token::SessionToken;
 pub use self::waiting::Changes;
-use crate::codec::{Cbor, CommandCodec, Postcard};
-use crate::machine::StateMachine;
-use crate::remote::client::calls::Timeouts;
-use crate::remote::client::options::RemoteOptions;
-use crate::remote::client::routed::Sessions;
-use crate::remote::server::options::ServeOptions;
+use crate::low_level::remote::client::calls::Timeouts;
+use crate::low_level::remote::client::options::RemoteOptions;
+use crate::low_level::remote::client::routed::Sessions;
+use crate::low_level::remote::server::options::ServeOptions;
 use crate::service::leading::LeaderTasks;
 use crate::service::state::State;
 pub use crate::service::types::{AppType, GroupType, Machine};
 use crate::settings::{Codec, Settings};
+use crate::types::codec::{Cbor, CommandCodec, Postcard};
+use crate::types::machine::StateMachine;
 
 const MAIN_GROUP: GroupId = GroupId::new(0);
 pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::host` and has no \

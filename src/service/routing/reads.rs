@@ -6,9 +6,9 @@ use serde::de::DeserializeOwned;
 use super::target::{Target, needs_other_replica};
 use super::{AppType, Group, Machine};
 use crate::app::{self, Query};
-use crate::error::ClientError;
-use crate::machine::StateMachine;
-use crate::request::Consistency;
+use crate::types::error::ClientError;
+use crate::types::machine::StateMachine;
+use crate::types::request::Consistency;
 
 impl<A: AppType> Group<A> {
     /// Runs a query on some replica, once its state includes every command acknowledged before this

@@ -16,15 +16,15 @@ use tokio::time::timeout_at;
 
 use super::frame::{self, Origin, Reply};
 use super::{Routing, serve};
-use crate::error::{ClientError, Rejection, Uncertainty};
-use crate::pipeline::admission::ClientBucket;
-use crate::remote::client::routed::Route;
-use crate::remote::wire::{Operation, Outcome, Request};
-use crate::remote::{GRACE, after};
+use crate::low_level::remote::client::routed::Route;
+use crate::low_level::remote::wire::{Operation, Outcome, Request};
+use crate::low_level::remote::{GRACE, after};
+use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::shared::Closing;
+use crate::runtime::switch::{CALL_BYTES_MAX, CallError};
 use crate::service::control::calls;
 use crate::service::groups::{GroupError, Groups};
-use crate::shared::Closing;
-use crate::switch::{CALL_BYTES_MAX, CallError};
+use crate::types::error::{ClientError, Rejection, Uncertainty};
 
 /// The [`Route`] of a host, for its own handles or for one remote client.
 pub(super) struct Router {

@@ -8,14 +8,14 @@ use paxos_core::ids::GroupId;
 
 use super::frame::{self, Description, OVERHEAD_BYTES, Origin, Reply};
 use super::versions::LogId;
-use crate::error::{ClientError, Rejection, panic_message};
-use crate::pipeline::admission::ClientBucket;
-use crate::remote::server::executor::Requester;
-use crate::remote::wire::{Done, Operation, Outcome, Request};
+use crate::low_level::remote::server::executor::Requester;
+use crate::low_level::remote::wire::{Done, Operation, Outcome, Request};
+use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::shared::Transition;
+use crate::runtime::switch::{CALL_BYTES_MAX, Incoming};
+use crate::runtime::wire::call_frame::CallKind;
 use crate::service::groups::{Groups, Kind};
-use crate::shared::Transition;
-use crate::switch::{CALL_BYTES_MAX, Incoming};
-use crate::wire::call_frame::CallKind;
+use crate::types::error::{ClientError, Rejection, panic_message};
 
 /// Answers another host's routed call.
 pub(crate) async fn answer_call(groups: Arc<Groups>, call: Incoming) {

@@ -13,17 +13,17 @@ use tokio::time::timeout;
 
 use super::Routing;
 use super::lookup::running_node;
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::node::client::{Client, ReplyTo};
-use crate::remote::client::RemoteClient;
-use crate::remote::client::routed::RoutedChannel;
-use crate::remote::server::executor::NO_QUERIES;
-use crate::request::{Applied, Delivery};
+use crate::low_level::node::Node;
+use crate::low_level::node::client::{Client, ReplyTo};
+use crate::low_level::remote::client::RemoteClient;
+use crate::low_level::remote::client::routed::RoutedChannel;
+use crate::low_level::remote::server::executor::NO_QUERIES;
+use crate::runtime::shared::{Closing, Shared, Transition};
 use crate::service::groups::GroupError;
 use crate::service::state::State;
-use crate::shared::{Closing, Shared, Transition};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::{Applied, Delivery};
 
 pub(super) enum Target<M: StateMachine> {
     Pinned(Pinned<M>),

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use paxos_core::ids::{ClusterId, GroupId, Slot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::error::TokenError;
-use crate::remote::wire::Version;
+use crate::low_level::remote::wire::Version;
+use crate::types::error::TokenError;
 
 const FORMAT: &str = "1";
 

@@ -17,15 +17,15 @@ use tokio::time::timeout;
 use super::MAIN_GROUP;
 use super::target::{Hosted, Pinned, Replica, Target, needs_other_replica};
 use crate::app::{self, Read};
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::remote::client::routed::Versioned;
-use crate::remote::server::executor::{Executor, Requester};
-use crate::remote::wire::{Operation, Outcome, Request, Version};
-use crate::request::Consistency;
+use crate::low_level::remote::client::routed::Versioned;
+use crate::low_level::remote::server::executor::{Executor, Requester};
+use crate::low_level::remote::wire::{Operation, Outcome, Request, Version};
+use crate::runtime::shared::{Closing, Shared};
 use crate::service::groups::Groups;
 use crate::service::state::State;
-use crate::shared::{Closing, Shared};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::Consistency;
 
 /// How long a read waits for its floor before it becomes linearizable, which covers every floor that
 /// exists. A forged one therefore holds nothing until the timeout.

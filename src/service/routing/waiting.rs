@@ -19,11 +19,11 @@ use tokio::time::sleep;
 use super::target::Target;
 use super::{AppType, Group, Machine};
 use crate::app::{Query, Read};
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
-use crate::remote::client::routed::Versioned;
-use crate::remote::wire::Version;
-use crate::request::Consistency;
+use crate::low_level::remote::client::routed::Versioned;
+use crate::low_level::remote::wire::Version;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::Consistency;
 
 /// The first and the longest pause after a read that failed. The latter is also the interval at which
 /// nodes of a release without waits are queried.
@@ -287,12 +287,12 @@ mod tests {
 
     use super::super::target::Remote;
     use super::*;
-    use crate::codec::Postcard;
-    use crate::machine::Batch;
-    use crate::remote::client::RemoteClient;
-    use crate::remote::client::calls::Timeouts;
-    use crate::remote::client::routed::{Route, Sessions};
-    use crate::remote::wire::{Done, Operation, Outcome};
+    use crate::low_level::remote::client::RemoteClient;
+    use crate::low_level::remote::client::calls::Timeouts;
+    use crate::low_level::remote::client::routed::{Route, Sessions};
+    use crate::low_level::remote::wire::{Done, Operation, Outcome};
+    use crate::types::codec::Postcard;
+    use crate::types::machine::Batch;
 
     /// A node of a release without versions, which counts its queries.
     #[derive(Default)]

@@ -16,11 +16,11 @@ use super::target::Target;
 use super::versions::LogId;
 use super::{AppType, Group, GroupType, MAIN_GROUP, Machine, SessionToken};
 use crate::app::{Answer, Query, Read};
-use crate::error::{ClientError, Rejection, TokenError};
-use crate::machine::StateMachine;
-use crate::remote::client::routed::Versioned;
-use crate::remote::wire::Version;
-use crate::request::{Applied, SessionRequest};
+use crate::low_level::remote::client::routed::Versioned;
+use crate::low_level::remote::wire::Version;
+use crate::types::error::{ClientError, Rejection, TokenError};
+use crate::types::machine::StateMachine;
+use crate::types::request::{Applied, SessionRequest};
 
 fn rejected(error: TokenError) -> ClientError {
     ClientError::Rejected(Rejection::Token(error))

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::admin::{
+use crate::base::problem::Problems;
+use crate::operations::admin::{
     AdminOptions, AdminServing, Answer, Fault, FaultCode, Handler, HealthReport, Request, Target,
 };
-use crate::backup::Progress;
-use crate::metrics::sources::Sources;
-use crate::problem::Problems;
+use crate::operations::backup::Progress;
 use crate::service::backups;
 use crate::service::error::ServiceError;
 use crate::service::lineage::supersede;
 use crate::service::membership::admin::AdminForward;
 use crate::service::server::Parts;
 use crate::settings::{AdminSocket, Settings};
+use crate::types::metrics::sources::Sources;
 
 /// The name under which `paxosctl` looks for the socket in a node's directory.
 const ADMIN_SOCKET: &str = "admin.sock";

@@ -9,14 +9,14 @@ use futures::future::BoxFuture;
 use paxos_core::ids::ReplicaId;
 use tokio::task::JoinSet;
 
-use crate::error::panic_message;
+use crate::runtime::switch::{Incoming, Switch};
+use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls::{
     APPLICATION, BACKUPS, CENSUS, CONDITIONS, GOSSIP, LEADERS, REBUILD, REPAIR, ROUTING,
 };
 use crate::service::server::Parts;
 use crate::service::{backups, gossip, routing};
-use crate::switch::{Incoming, Switch};
-use crate::wire::call_frame::CallKind;
+use crate::types::error::panic_message;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 

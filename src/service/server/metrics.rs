@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::admin::{HealthReport, node_page};
-use crate::metrics::{MetricKind, Page};
+use crate::operations::admin::{HealthReport, node_page};
 use crate::service::control::certificates;
 use crate::service::server::Parts;
+use crate::types::metrics::{MetricKind, Page};
 
 impl Parts {
     pub(crate) fn prometheus(&self) -> String {

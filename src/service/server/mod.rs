@@ -14,7 +14,6 @@ use std::sync::Arc;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 
-use crate::metrics::sources::Sources;
 use crate::service::backups::Backups;
 use crate::service::directory::opened::Opened;
 use crate::service::gossip::Gossip;
@@ -25,6 +24,7 @@ use crate::service::routing::Routing;
 use crate::service::server::calls::HandlerSlot;
 use crate::service::state::State;
 use crate::settings::Settings;
+use crate::types::metrics::sources::Sources;
 
 /// All parts of one service. Each is owned by the folder that defines it.
 pub(crate) struct Parts {

@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{Diagnosis, HealthReport};
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::admin::{Diagnosis, HealthReport};
 use crate::service::error::ServiceError;
 use crate::service::state::{POLL_PAUSE, Phase, State};
 

@@ -18,8 +18,7 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::error::StopReason;
-use crate::problem::Problems;
+use crate::base::problem::Problems;
 use crate::service::control::exchange;
 use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
@@ -29,6 +28,7 @@ use crate::service::protocol::description::{Description, Probe, Standing, View};
 use crate::service::protocol::waiting::Waiting;
 use crate::service::state::discovery::Discovery;
 use crate::settings::Settings;
+use crate::types::error::StopReason;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
 /// (rule J6).

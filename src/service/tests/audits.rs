@@ -9,13 +9,13 @@ use paxos_env::fs;
 
 use super::support::groups::{create, group, settled};
 use super::*;
-use crate::admin::{Answer, Handler, Request};
-use crate::codec::cbor;
-use crate::error::{ClientError, Rejection, StopReason};
-use crate::machine::StateDigest;
-use crate::request::SessionRequest;
+use crate::operations::admin::{Answer, Handler, Request};
+use crate::runtime::shared::Shared;
 use crate::service::{HostService, Kinds, Opener, TestCluster, connect};
-use crate::shared::Shared;
+use crate::types::codec::cbor;
+use crate::types::error::{ClientError, Rejection, StopReason};
+use crate::types::machine::StateDigest;
+use crate::types::request::SessionRequest;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) enum Command {

@@ -8,11 +8,11 @@ use paxos_storage::WalOptions;
 use tokio::time::sleep;
 
 use super::{Site, Words, count, has_voters, ready, say, simulate, waits_because};
-use crate::backup::{self, Backup};
-use crate::error::{ClientError, ReconfigureError, Rejection};
-use crate::node::control::reconfigure_from;
+use crate::low_level::node::control::reconfigure_from;
+use crate::operations::backup::{self, Backup};
 use crate::service::{self, open};
 use crate::settings::{Codec, Settings};
+use crate::types::error::{ClientError, ReconfigureError, Rejection};
 
 #[tokio::test]
 async fn founds_only_with_all_peers_and_restarts_from_the_directory_alone() {

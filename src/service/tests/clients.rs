@@ -8,11 +8,11 @@ use super::access::dialer;
 use super::credentials::Pki;
 use super::support::nodes::{alone, connected};
 use super::{Site, count, eventually, simulate};
-use crate::backup::Backup;
-use crate::error::{ClientError, Rejection};
+use crate::operations::backup::Backup;
 use crate::service::control::exchange;
 use crate::service::protocol::message::{Request, WATCH_TIMEOUT};
 use crate::service::restore;
+use crate::types::error::{ClientError, Rejection};
 
 #[test]
 fn clients_that_share_a_certificate_have_limits_of_their_own() {

@@ -8,9 +8,9 @@ use super::audits::{
     Command, Ledger, alarm, confirmed, corrupt, funded, one_answer, read, send, shared, until,
 };
 use super::*;
-use crate::admin::{Answer, Handler, Request};
-use crate::error::{ClientError, Rejection};
+use crate::operations::admin::{Answer, Handler, Request};
 use crate::service::TestCluster;
+use crate::types::error::{ClientError, Rejection};
 
 async fn keep_state(node: &AppNode<Ledger>) -> Answer {
     Handler::new(node.node().unwrap(), None).answer(Request::KeepState).await
@@ -125,7 +125,7 @@ fn removal_of_the_absent_voter_decides_nothing() {
         let checks = || shared(&nodes[0]).metrics().state_checks;
         let before = checks();
         eventually("further checks", async || {
-            shared(&nodes[0]).request(crate::mailbox::Control::Recheck);
+            shared(&nodes[0]).request(crate::runtime::mailbox::Control::Recheck);
             (checks() > before + 3).then_some(())
         })
         .await;

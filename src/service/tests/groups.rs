@@ -66,8 +66,8 @@ fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
         stores(&b, [1, 3, 4, 5, 6, 7]).await;
         assert!(retired.execute(1).await.is_err());
         let (_, catalog) = &a.host().unwrap().started()[0];
-        crate::node::control::make_snapshot(catalog).await.unwrap();
-        crate::node::control::trim(catalog, None).await.unwrap();
+        crate::low_level::node::control::make_snapshot(catalog).await.unwrap();
+        crate::low_level::node::control::trim(catalog, None).await.unwrap();
         a.shutdown().await.unwrap();
         b.shutdown().await.unwrap();
 

@@ -6,10 +6,10 @@ use paxos_env::fs;
 
 use super::support::groups::{create, group, kinds, settled, sum_of};
 use super::*;
-use crate::backup::{self, Backup};
-use crate::error::{ClientError, Rejection};
-use crate::request::SessionRequest;
+use crate::operations::backup::{self, Backup};
 use crate::service::{Opener, restore};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::request::SessionRequest;
 
 async fn start_with_kinds(settings: Settings) -> AppNode<Words> {
     let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
@@ -105,7 +105,8 @@ fn application_can_neither_read_nor_write_the_entries_of_the_catalog() {
         let mut commands = node.node().unwrap().commands_from(crate::Slot::new(1));
         create(&node.host(), [7], "sum").await;
 
-        let CommandKind::InSession { session, request } = crate::machine::catalog::ENTRY else {
+        let CommandKind::InSession { session, request } = crate::types::machine::catalog::ENTRY
+        else {
             unreachable!()
         };
         let name = SessionRequest { session, request, acknowledged_below: request };

@@ -4,8 +4,8 @@ use paxos_env::fs;
 
 use super::support::groups::{add, create, kinds, sum_of, total};
 use super::*;
-use crate::admin::{HealthReport, Probes};
-use crate::problem::{Problem, Severity};
+use crate::base::problem::{Problem, Severity};
+use crate::operations::admin::{HealthReport, Probes};
 use crate::service::HostService;
 
 /// Waits for a report that has this problem, and is ready unless the problem forbids that.

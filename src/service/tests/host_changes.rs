@@ -7,7 +7,7 @@ use paxos_env::fs;
 use super::groups::all_moved_to;
 use super::support::groups::{add, create, group, kinds, settled, total};
 use super::*;
-use crate::node::control::reconfigure;
+use crate::low_level::node::control::reconfigure;
 use crate::service::{HostService, Opener};
 
 /// Changes group 0 on whichever host leads it, and waits until the first one knows the result.

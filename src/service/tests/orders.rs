@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::support::nodes::{copy, loses_conflict, refusal};
 use super::*;
-use crate::backup::{self, Backup};
+use crate::operations::backup::{self, Backup};
 use crate::service::lineage::supersede;
 use crate::service::{self, RestoreOrder};
 

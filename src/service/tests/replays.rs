@@ -7,9 +7,9 @@ use super::audits::{alarm, confirmed, one_answer, read, shared, until};
 use super::support::groups::{Counter, add, create, group, settled, sum_of};
 use super::support::simulation::{Scratch, copy_files};
 use super::*;
-use crate::error::{ClientError, Rejection};
-use crate::machine::StateDigest;
 use crate::service::{Kinds, Opener, ServiceError, TestCluster};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateDigest;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Till<const PRICE: u64> {

@@ -14,10 +14,10 @@ use self::faults::Disk;
 use super::groups::all_moved_to;
 use super::support::groups::{Counter, add, create, group, kinds, settled, sum_of, total};
 use super::*;
-use crate::error::ClientError;
-use crate::machine::{Batch, StateMachine};
-use crate::memory::MemoryNetwork;
+use crate::low_level::memory_transport::MemoryNetwork;
 use crate::service::{HostService, Kinds, Opener};
+use crate::types::error::ClientError;
+use crate::types::machine::{Batch, StateMachine};
 
 fn rounds(default: u64) -> u64 {
     std::env::var("RETURN_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap())

@@ -4,8 +4,8 @@ use futures::future::join_all;
 
 use super::support::groups::{add, create, kinds, total};
 use super::*;
-use crate::cluster::standby::is_standby;
 use crate::service::Opener;
+use crate::types::cluster::standby::is_standby;
 
 fn self_managed(settings: Settings) -> Settings {
     Settings { voters_max: 3, remove_after: Some(Duration::from_secs(8)), ..settings }

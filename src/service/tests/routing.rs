@@ -9,17 +9,17 @@ use paxos_core::ids::{ReplicaId, RequestNumber};
 use super::support::groups::{Counter, create, group, kinds, settled};
 use super::*;
 use crate::app::{Query, Read, Replicated};
-use crate::codec::Postcard;
-use crate::error::{ClientError, Rejection};
-use crate::remote::client::routed::Route as _;
-use crate::remote::wire::Operation;
-use crate::request::{Consistency, SessionRequest};
+use crate::low_level::remote::client::routed::Route as _;
+use crate::low_level::remote::wire::Operation;
+use crate::runtime::switch::CALL_BYTES_MAX;
+use crate::runtime::wire::payload::Payload;
 use crate::service::routing::connector::{self, Wanted};
 use crate::service::{
     Group, GroupError, HostService, Kinds, Machine, Opener, connect, connect_host,
 };
-use crate::switch::CALL_BYTES_MAX;
-use crate::wire::payload::Payload;
+use crate::types::codec::Postcard;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::request::{Consistency, SessionRequest};
 
 /// Asks for the sum, and this many bytes of padding.
 #[derive(Deserialize, Serialize)]

@@ -4,8 +4,8 @@ use futures::future::join_all;
 
 use super::support::groups::{group, settled};
 use super::*;
-use crate::error::{ClientError, Rejection};
 use crate::service::{Group, Kinds, Opener, connect_host};
+use crate::types::error::{ClientError, Rejection};
 
 const REFUSED: ClientError = ClientError::Rejected(Rejection::StorageFull);
 

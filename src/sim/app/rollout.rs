@@ -13,9 +13,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::state_digest;
 use crate::app::{App, Context, image, record};
-use crate::codec::{DEFAULT_NESTING_MAX, cbor};
-use crate::error::panic_message;
-use crate::machine::StateDigest;
+use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
+use crate::types::error::panic_message;
+use crate::types::machine::StateDigest;
 
 const REPLICAS: usize = 3;
 /// The chances per thousand, for each command, that a replica takes a snapshot, and that the new

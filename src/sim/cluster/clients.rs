@@ -13,8 +13,8 @@ use super::checks::history::Observation;
 use super::node::Node;
 use super::plan::GROUPS_MAX;
 use super::site::Site;
-use crate::error::ClientError;
 use crate::sim::Rng;
+use crate::types::error::ClientError;
 
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 

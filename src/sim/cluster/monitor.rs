@@ -11,8 +11,8 @@ use super::operator::remedies::{clusters_in, is_explained};
 use super::outcome::Check;
 use super::plan::Action;
 use super::site::{POLL, Site};
+use crate::runtime::status::Leadership;
 use crate::service::ServiceError;
-use crate::status::Leadership;
 
 pub(super) async fn run_until_broken(site: &Site) {
     while site.outcome.borrow().broken.is_none() {

@@ -11,7 +11,7 @@ use paxos_storage::sim::SimFs;
 
 use super::checks::lineage::Attempt;
 use super::world::{Machine, Process, Task};
-use crate::admin::HealthReport;
+use crate::operations::admin::HealthReport;
 use crate::service::{HostService, ServiceError};
 
 pub(crate) const DIR: &str = "/srv/node";

@@ -161,7 +161,7 @@ impl Outcome {
         let thread = std::thread::current();
         let test = thread.name().filter(|name| *name != "main").unwrap_or_default();
         let detail = format!(
-            "{self}to replay it, set `.seeds({}..{})` and run `RUSTFLAGS='--cfg tokio_unstable' cargo test {test}`",
+            "{self}to replay it, set `.seeds({}..{})` and run the test {test} again",
             self.seed,
             self.seed + 1
         );

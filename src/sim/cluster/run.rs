@@ -32,7 +32,7 @@ pub(super) fn run(program: &Arc<dyn Program>, seed: u64, options: &Options) -> O
         thread.expect("a thread can be started").join().unwrap_or_else(|panic| {
             let broken = Check::NoPanic.broken(
                 "the workload or the operator panicked",
-                crate::error::panic_message(&*panic),
+                crate::types::error::panic_message(&*panic),
             );
             let steps = plan::draw(seed, options, program.has_tables())
                 .1

@@ -17,7 +17,7 @@ use super::operator::commands::Saved;
 use super::outcome::{Broken, Outcome};
 use super::plan::{Action, Setup};
 use super::world::World;
-use crate::archive::SimBucket;
+use crate::operations::backup_store::SimBucket;
 use crate::sim::Rng;
 
 const MACHINES: usize = 12;

@@ -11,7 +11,7 @@ use paxos_core::sim::{Cluster, Fault, Fleet as _, Host as _, Invariant, Plan, Rn
 use super::MAIN;
 use super::group::Stored;
 use super::world::{ELECTED, STRUCK, SharedWorld, World};
-use crate::machine::StateMachine;
+use crate::types::machine::StateMachine;
 
 /// The mean number of idle gaps between the faults of a run.
 const GAPS: u64 = 3;

@@ -10,9 +10,9 @@ use paxos_core::quorum::QuorumRule;
 use paxos_core::sim::{Fleet as _, GroupMonitor, Options, Rng};
 
 use super::MAIN;
-use crate::machine::StateMachine;
 use crate::sim::fleet::SimFleet;
 use crate::sim::simulation::Setting;
+use crate::types::machine::StateMachine;
 
 /// The groups of a run.
 pub(super) type Groups<M> = BTreeMap<GroupId, Group<M>>;

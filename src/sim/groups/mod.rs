@@ -24,9 +24,9 @@ use paxos_core::sim::{
 
 use self::course::Course;
 use self::world::SharedWorld;
-use crate::machine::StateMachine;
 use crate::sim::simulation::Setting;
 use crate::sim::turn::outside_runtime;
+use crate::types::machine::StateMachine;
 
 /// The group that the cluster formats its disks with.
 const MAIN: GroupId = GroupId::new(1);

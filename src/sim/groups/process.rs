@@ -25,14 +25,14 @@ use tokio::sync::oneshot;
 use super::MAIN;
 use super::disk::{Done, Job, SharedDisk};
 use super::group::{Groups, Stored};
-use crate::host::HostOptions;
-use crate::machine::StateMachine;
+use crate::low_level::host::HostOptions;
+use crate::runtime::switch::Switch;
+use crate::runtime::wire::switch_frame::group_of;
 use crate::sim::clock::SimClock;
 use crate::sim::host::{Endpoint, SimHost};
 use crate::sim::turn::Flag;
 use crate::sim::wire::Wire;
-use crate::switch::Switch;
-use crate::wire::switch_frame::group_of;
+use crate::types::machine::StateMachine;
 
 /// The first byte of a protocol message that travels on the host channel. No host frame has it.
 const DISGUISED: u8 = 0xff;

@@ -2,8 +2,8 @@ use async_trait::async_trait;
 use paxos_core::sim::{Limits, Totals};
 
 use super::world::{ELECTED, STRUCK};
-use crate::machine::{Batch, StateMachine};
 use crate::sim::{Question, Simulation};
+use crate::types::machine::{Batch, StateMachine};
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 struct Counter(u64);

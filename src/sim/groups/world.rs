@@ -21,10 +21,10 @@ use super::MAIN;
 use super::disk::SharedDisk;
 use super::group::{Group, Groups, Stored};
 use super::process::Process;
-use crate::host::HostOptions;
-use crate::machine::StateMachine;
+use crate::low_level::host::HostOptions;
 use crate::sim::host::SimHost;
 use crate::sim::simulation::Setting;
+use crate::types::machine::StateMachine;
 
 /// The number of groups in a run, at most.
 const GROUPS_MAX: u64 = 5;

@@ -272,6 +272,6 @@ impl World {
 
     pub(super) fn snapshot(&mut self, node: usize) {
         let shared = Arc::clone(&self.nodes[node].as_ref().unwrap().host.shared);
-        self.wait(node, crate::node::control::make_snapshot(&shared)).unwrap();
+        self.wait(node, crate::low_level::node::control::make_snapshot(&shared)).unwrap();
     }
 }

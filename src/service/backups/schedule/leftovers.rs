@@ -12,7 +12,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Schedule;
-use crate::archive::{ArchiveError, Inventory, Leftover};
+use crate::operations::backup_store::{ArchiveError, Inventory, Leftover};
 use crate::service::backups::calls::{Call, ask};
 use crate::service::backups::{Backups, down_hosts};
 

@@ -18,10 +18,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::Backups;
-use crate::archive::{BackupOptions, Destination};
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::backup_store::{BackupOptions, Destination};
+use crate::runtime::status::Leadership;
 use crate::service::groups::any_replica::AnyReplica;
-use crate::status::Leadership;
 
 const FAILED: &str = "backup_failed";
 /// The shortest pause after a failure, and between a follower's listings.

@@ -13,9 +13,9 @@ use paxos_env::time::system_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{PAUSE_MAX, Schedule, Work, leads};
-use crate::archive::{ListedBackup, Unreadable, is_in_future};
-use crate::backup::Progress;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::backup::Progress;
+use crate::operations::backup_store::{ListedBackup, Unreadable, is_in_future};
 use crate::service::backups::meters::unix_seconds;
 use crate::service::backups::take::take;
 use crate::service::backups::text;

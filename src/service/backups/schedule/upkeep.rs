@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout};
 
 use super::leftovers::Leftovers;
 use super::{Schedule, Work};
-use crate::archive::{ArchiveError, ListedBackup, StoredBackup, Unreadable};
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::operations::backup_store::{ArchiveError, ListedBackup, StoredBackup, Unreadable};
 use crate::service::backups::meters::unix_seconds;
 use crate::service::backups::text;
 

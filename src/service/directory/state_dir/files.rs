@@ -8,8 +8,8 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::{StateDir, is_damage};
-use crate::error::panic_message;
-use crate::machine::files::StateFiles;
+use crate::types::error::panic_message;
+use crate::types::machine::files::StateFiles;
 
 /// What a directory knows only while its node runs. The files may refer back to the directory.
 pub(super) struct InUse {

@@ -14,16 +14,16 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_env::fs;
 
 use super::{StateDir, is_damage};
-use crate::backup::state_files::{DAMAGED, OWNER, UNUSABLE, delete, owner_line};
-use crate::blocking::spawn_blocking;
-use crate::error::StopReason;
-use crate::machine::StateMachine;
-use crate::mailbox::Control;
-use crate::node::machine_checks::implements_restore;
-use crate::problem::Problem;
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::Problem;
+use crate::low_level::node::machine_checks::implements_restore;
+use crate::operations::backup::state_files::{DAMAGED, OWNER, UNUSABLE, delete, owner_line};
+use crate::runtime::mailbox::Control;
+use crate::runtime::shared::{Closing, Shared};
+use crate::runtime::worker::apply::Reopen;
 use crate::service::directory::create_durably;
-use crate::shared::{Closing, Shared};
-use crate::worker::apply::Reopen;
+use crate::types::error::StopReason;
+use crate::types::machine::StateMachine;
 
 /// The subdirectory for the empty machines that a node holds while it has none on the real files.
 pub(super) const STAND_INS: &str = "paxos-stand-ins";

@@ -10,7 +10,7 @@ use paxos_core::ids::ReplicaId;
 
 use super::plan::Move;
 use super::{Catalog, Entry, Roster};
-use crate::admin::has_quorum;
+use crate::operations::admin::has_quorum;
 
 /// The number of replicas that may be moving to a host before further repairs wait.
 const INCOMING_MAX: usize = 4;

@@ -15,7 +15,9 @@ use paxos_core::membership::{Change, Joining, Member, Membership};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Entry};
-use crate::cluster::replica_ids::{RETURNED_ID_MIN, host_in, host_of, member_on, replica_in};
+use crate::types::cluster::replica_ids::{
+    RETURNED_ID_MIN, host_in, host_of, member_on, replica_in,
+};
 
 /// The host of each id that has been given out, from [`RETURNED_ID_MIN`] up.
 #[derive(Debug, Default, Deserialize, Serialize)]

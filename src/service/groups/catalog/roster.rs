@@ -7,7 +7,7 @@ use paxos_core::membership::Membership;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, refuse};
-use crate::admin::has_quorum;
+use crate::operations::admin::has_quorum;
 use crate::service::groups::GroupError;
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

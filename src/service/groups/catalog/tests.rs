@@ -6,7 +6,7 @@ use paxos_core::ids::Slot;
 use paxos_core::membership::{Change, Member};
 
 use super::*;
-use crate::codec::cbor;
+use crate::types::codec::cbor;
 
 const ONE: GroupId = GroupId::new(1);
 

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::metrics::{MetricKind, Page};
 use crate::service::groups::Groups;
+use crate::types::metrics::{MetricKind, Page};
 
 /// Where damage is.
 #[derive(Clone, Copy)]

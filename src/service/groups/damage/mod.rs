@@ -21,9 +21,9 @@ use paxos_storage::scrub::Scrubber;
 
 pub(super) use self::meters::DamageMeters;
 pub(super) use self::parts::STATE_REPAIR;
+use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::Groups;
-use crate::shared::Shared;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);

@@ -11,11 +11,11 @@ use tokio::time::{sleep, timeout};
 
 use super::meters::Place;
 use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
-use crate::machine::files::{DamagedPart, RepairStep};
-use crate::node::control;
-use crate::problem::Problem;
+use crate::base::problem::Problem;
+use crate::low_level::node::control;
+use crate::runtime::switch::CallError;
 use crate::service::groups::moves::leads;
-use crate::switch::CallError;
+use crate::types::machine::files::{DamagedPart, RepairStep};
 
 /// The problem of a replica with damaged parts.
 pub(crate) const STATE_REPAIR: &str = "state_repair";

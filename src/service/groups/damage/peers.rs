@@ -7,11 +7,11 @@ use bytes::{Buf as _, Bytes};
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 
 use super::LocalReplica;
-use crate::cluster::replica_ids::host_of;
-use crate::node::control;
+use crate::low_level::node::control;
+use crate::runtime::switch::{CallError, Incoming};
 use crate::service::control::calls;
 use crate::service::groups::Groups;
-use crate::switch::{CallError, Incoming};
+use crate::types::cluster::replica_ids::host_of;
 
 /// The kinds of request.
 const PART: u8 = 0;

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::meters::Place;
 use super::storage::ScrubbedStorage;
-use crate::blocking::spawn_blocking;
-use crate::problem::Problem;
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::Problem;
 use crate::service::groups::Groups;
 
 /// The first pass begins this long after the start, so that a node that restarts often has one too.

@@ -22,13 +22,13 @@ use tokio::time::{sleep, timeout};
 
 use super::RETRY_PAUSE_MIN;
 use super::meters::Place;
-use crate::blocking::spawn_blocking;
-use crate::error::StopReason;
-use crate::mailbox::Control;
-use crate::node::control;
-use crate::problem::Problem;
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::Problem;
+use crate::low_level::node::control;
+use crate::runtime::mailbox::Control;
+use crate::runtime::shared::Shared;
 use crate::service::groups::Groups;
-use crate::shared::Shared;
+use crate::types::error::StopReason;
 
 const STORAGE_DAMAGED: &str = "storage_damaged";
 /// The longest pause between two attempts, and the longest wait for one group's snapshot.

@@ -8,8 +8,8 @@ use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::quorum::QuorumRule;
 
 use super::{Policy, Presence, VOTERS_MIN, as_standby, unmarked};
-use crate::cluster::standby::is_standby;
 use crate::service::groups::Roster;
+use crate::types::cluster::standby::is_standby;
 
 const CATALOG_VOTERS_MAX: usize = 5;
 

@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::ring::{BLOCKS, Ring, Shape};
-use crate::admin::{Answer, Request, Target as _};
-use crate::archive::{BackupOptions, SimBucket, StoredBackup};
-use crate::backup::{Progress, survey};
+use crate::operations::admin::{Answer, Request, Target as _};
+use crate::operations::backup::{Progress, survey};
+use crate::operations::backup_store::{BackupOptions, SimBucket, StoredBackup};
 use crate::service::restore_stored;
 use crate::sim::cluster::world::{Machine, Process, SimCarrier, World, WorldOptions};
 use crate::{

@@ -15,9 +15,9 @@ use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
 use super::{DIR, interrupt_everywhere, lose_unsynced, on, path};
-use crate::admin::{Answer, Request, Target as _};
-use crate::archive::{BackupOptions, StoredBackup};
-use crate::backup::{Backup, Progress, Recovery, survey};
+use crate::operations::admin::{Answer, Request, Target as _};
+use crate::operations::backup::{Backup, Progress, Recovery, survey};
+use crate::operations::backup_store::{BackupOptions, StoredBackup};
 use crate::service::directory::opened::{GroupSupport, Opened, open_directory};
 use crate::service::tests::support::groups::{add, create, kinds, total};
 use crate::service::tests::support::nodes::{Words, count, ready, say};

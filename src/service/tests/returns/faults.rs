@@ -13,7 +13,7 @@ use paxos_core::port::{
 use paxos_storage::Wal;
 use paxos_storage::sim::SimFs;
 
-use crate::memory::{MemoryNetwork, MemoryTransport};
+use crate::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
 use crate::settings::Settings;
 
 /// Enough frames to outlast several moves.

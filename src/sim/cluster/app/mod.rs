@@ -23,14 +23,14 @@ pub(crate) use self::tables::TableProgram;
 use self::tracked::{Look, Tracked, Write};
 pub(crate) use self::tracked::{NEW_RELEASE, Sample, corrupt_next_apply};
 use crate::app::{App, Context};
-use crate::backup::state_files::TABLES;
-use crate::codec::{DEFAULT_NESTING_MAX, cbor};
-use crate::error::ClientError;
+use crate::operations::backup::state_files::TABLES;
 use crate::service::{
     Group, HostService, Kinds, Machine, Opener, ServiceError, connect, connect_host,
 };
 use crate::settings::Settings;
 use crate::sim::app::{digest, state_digest};
+use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
+use crate::types::error::ClientError;
 
 pub(crate) const MAIN: GroupId = GroupId::new(0);
 

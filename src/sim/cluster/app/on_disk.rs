@@ -11,9 +11,9 @@ use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::tracked::{Look, Sample, Tracked, Write};
 use crate::app::{App, Context, Query as _, image};
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::service::StateDir;
 use crate::sim::digest_of;
+use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 
 /// Holds the applied slot, the state's image and a checksum.
 pub(super) const STATE_FILE: &str = "app.state";

@@ -10,13 +10,13 @@ use super::sized;
 use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
 use crate::app::{Context, Query};
-use crate::error::ClientError;
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
 use crate::settings::Settings;
 use crate::sim::app::digest;
 use crate::sim::cluster::checks::recorder::{self, Head};
 use crate::sim::digest_of;
 use crate::tables::{AnyTable, Table, TableApp, Tables, Transaction, View};
+use crate::types::error::ClientError;
 
 /// One row, with the history and the number of injected divergences.
 const RECORD: Table<u8, (Head, u64)> = Table::new("paxos-simulator");

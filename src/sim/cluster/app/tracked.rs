@@ -6,11 +6,11 @@ use core::future::{Ready, ready};
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, Context, Query};
-use crate::machine::StateDigest;
 use crate::service::{HostService, Leading};
 use crate::sim::app::{digest, state_digest};
 use crate::sim::cluster::checks::recorder::{self, Head};
 use crate::sim::cluster::world::Process;
+use crate::types::machine::StateDigest;
 
 /// The name of a process that supports one more level than the app does.
 pub(crate) const NEW_RELEASE: &str = "upgraded";

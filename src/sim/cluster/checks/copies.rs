@@ -14,8 +14,8 @@ use paxos_storage::sim::SimFs;
 
 use super::history::{Heads, History};
 use super::recorder::Entry;
-use crate::backup::recover::missing;
-use crate::backup::state_files::StoredState;
+use crate::operations::backup::recover::missing;
+use crate::operations::backup::state_files::StoredState;
 use crate::sim::cluster::app::{MAIN, STATE_FILES};
 use crate::sim::cluster::outcome::{Broken, Check};
 use crate::sim::cluster::plan::GROUPS_MAX;

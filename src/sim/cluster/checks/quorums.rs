@@ -5,12 +5,12 @@ use core::time::Duration;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 
-use crate::admin::has_quorum;
-use crate::cluster::standby::is_standby;
+use crate::operations::admin::has_quorum;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::outcome::{Broken, Check};
 use crate::sim::cluster::plan::{Action, Naming};
 use crate::sim::cluster::site::Site;
+use crate::types::cluster::standby::is_standby;
 
 /// How long a check waits for the members that are starting.
 const START_TIME: Duration = Duration::from_secs(5);

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 
 use super::connection::{COMMAND_TIMEOUT, exchange};
 use super::settings::{REQUEST_TIMEOUT, wal_options};
-use crate::admin::{
+use crate::operations::admin::{
     Answer, ChangeRequest, LostGroupReport, MembersReport, OfflineExport, RecoveryMethod,
     RecoveryRequest, Request,
 };
-use crate::archive::BackupOptions;
-use crate::backup::{self, BackupInfo, Progress};
+use crate::operations::backup::{self, BackupInfo, Progress};
+use crate::operations::backup_store::BackupOptions;
 use crate::service::{RestoreOrder, Survivors};
 use crate::sim::cluster::checks::copies::{format_of, holdings_of_log, surviving};
 use crate::sim::cluster::checks::history::Heads;

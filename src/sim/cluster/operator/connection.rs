@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::time::timeout;
 
-use crate::admin::{AdminOptions, Answer, Request, Target, serve_connection};
+use crate::operations::admin::{AdminOptions, Answer, Request, Target, serve_connection};
 use crate::sim::cluster::node::Node;
 
 /// The time after which the operator interrupts a command.

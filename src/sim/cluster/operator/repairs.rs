@@ -6,7 +6,7 @@ use paxos_core::ids::{ClusterId, GroupId};
 
 use super::commands::{Saved, members};
 use super::remedies::{Remedy, supersede_command};
-use crate::admin::{ChangeRequest, Request};
+use crate::operations::admin::{ChangeRequest, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;

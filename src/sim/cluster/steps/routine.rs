@@ -4,7 +4,7 @@ use paxos_core::ids::GroupId;
 use tokio::time::timeout;
 
 use super::{Done, MEMBERS_MAX, PATIENCE, becomes_ready, linger};
-use crate::admin::{Answer, ChangeRequest, DecommissionStep, Request};
+use crate::operations::admin::{Answer, ChangeRequest, DecommissionStep, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::app::MAIN;
 use crate::sim::cluster::clients::groups_of;

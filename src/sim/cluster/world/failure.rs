@@ -4,8 +4,8 @@ use std::panic;
 use std::sync::Once;
 
 use super::Process;
-use crate::error::panic_message;
 use crate::service::StateDir;
+use crate::types::error::panic_message;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum WorldFailure {

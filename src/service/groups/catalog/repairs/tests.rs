@@ -6,8 +6,8 @@ use paxos_core::quorum::QuorumRule;
 use testkit::Rng;
 
 use super::*;
-use crate::codec::cbor;
 use crate::service::groups::catalog::{Command, RosterChange};
+use crate::types::codec::cbor;
 
 fn ids<T: FromIterator<ReplicaId>>(numbers: impl IntoIterator<Item = u16>) -> T {
     numbers.into_iter().map(ReplicaId::new).collect()

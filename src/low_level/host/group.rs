@@ -1,0 +1,222 @@
+//! Starts one group's node on a host.
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, Priority};
+use tokio::sync::mpsc;
+use tracing::Instrument as _;
+
+use crate::base::audit::{AuditOptions, Budget};
+use crate::low_level::host::handle::Resources;
+use crate::low_level::host::isolate::isolated;
+use crate::low_level::host::{Host, HostError};
+use crate::low_level::node::Node;
+use crate::low_level::node::builder::{Environment, Parts, Prepared, assemble, prepare};
+use crate::runtime::driver::Supervisor;
+use crate::runtime::snapshot::mark::Mark;
+use crate::runtime::worker::apply::Reopen;
+use crate::types::codec::{CommandCodec, Postcard};
+use crate::types::machine::StateMachine;
+use crate::types::machine::catalog::CatalogMachine;
+use crate::types::options::NodeOptions;
+
+/// Collects the settings of one group's node. Created by [`Host::group`].
+#[must_use = "nothing runs before `start`"]
+pub struct GroupBuilder<M: StateMachine> {
+    host: Host,
+    group: GroupId,
+    priority: Priority,
+    options: NodeOptions,
+    commit_delay: Duration,
+    queue_delay_max: Option<Duration>,
+    audit: Option<AuditOptions>,
+    is_main: bool,
+    is_catalog: bool,
+    catalog: Option<Arc<dyn CatalogMachine>>,
+    pub(crate) mark: Option<Mark>,
+    pub(crate) reopen: Option<Arc<dyn Reopen<M>>>,
+    pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
+}
+
+impl<M: StateMachine> fmt::Debug for GroupBuilder<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupBuilder").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+impl<M: StateMachine> GroupBuilder<M> {
+    pub(super) fn new(host: Host, group: GroupId) -> Self {
+        let Resources { config, node_options, .. } = host.resources();
+        let priority = config.priority;
+        let options = node_options.clone();
+        Self {
+            host,
+            group,
+            priority,
+            options,
+            commit_delay: Duration::ZERO,
+            queue_delay_max: None,
+            audit: None,
+            is_main: false,
+            is_catalog: false,
+            catalog: None,
+            mark: None,
+            reopen: None,
+            codec: Arc::new(Postcard),
+        }
+    }
+
+    /// Replaces the host's default limits and timeouts for this group.
+    pub fn options(mut self, options: NodeOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Changes some of the host's default limits and timeouts for this group.
+    pub fn adjust_options(mut self, adjust: impl FnOnce(&mut NodeOptions)) -> Self {
+        adjust(&mut self.options);
+        self
+    }
+
+    /// Replaces the host's [`crate::Config::priority`] for this group. Balancing decides only
+    /// among hosts of the same priority, and treats those above 15 as 15.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// See [`crate::Builder::commit_delay`]. The default is zero.
+    pub fn commit_delay(mut self, limit: Duration) -> Self {
+        self.commit_delay = limit;
+        self
+    }
+
+    /// See [`crate::Builder::queue_delay_max`]. The default is none.
+    pub fn queue_delay_max(mut self, limit: Option<Duration>) -> Self {
+        self.queue_delay_max = limit;
+        self
+    }
+
+    /// Audits the state of an app.
+    #[cfg(feature = "service")]
+    pub(crate) fn audit(mut self, options: Option<AuditOptions>) -> Self {
+        self.audit = options;
+        self
+    }
+
+    /// Makes this a service's main group, whose log also holds `catalog`. It has precise timers and
+    /// heartbeats of its own, and is not balanced.
+    #[cfg(feature = "service")]
+    pub(crate) fn main(mut self, catalog: Option<Arc<dyn CatalogMachine>>) -> Self {
+        self.is_main = true;
+        self.catalog = catalog;
+        self
+    }
+
+    /// Declares that the state machine is the host's catalog.
+    #[cfg(feature = "service")]
+    pub(crate) fn dedicated_to_catalog(mut self) -> Self {
+        self.is_catalog = true;
+        self
+    }
+
+    /// Sets the command codec. The default is [`Postcard`].
+    pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
+        self.codec = Arc::new(codec);
+        self
+    }
+
+    /// Starts the group's node. Waits while [`crate::low_level::host::HostOptions::waking_max`] other groups
+    /// are starting. The node's log lines are in a span `group`.
+    ///
+    /// A group starts once in the life of its host. If its node is dropped or stops, the other
+    /// groups keep running, and it can start again after the host has restarted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group does not exist here or was started before, if the options are invalid, or
+    /// if its snapshot cannot be restored.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future while it restores a snapshot counts as a start.
+    pub async fn start(self, machine: M) -> Result<Node<M>, HostError> {
+        // The level of a span only decides whether it is recorded.
+        let span = if self.is_main {
+            tracing::Span::none()
+        } else {
+            tracing::error_span!(parent: None, "group", id = self.group.number())
+        };
+        Box::pin(self.start_in_span(machine).instrument(span)).await
+    }
+
+    async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
+        let Self { host, group, options, is_main, is_catalog, catalog, codec, .. } = self;
+        let Resources { store, switch, clock, precise_clock, meters, config, .. } =
+            host.resources();
+        options.check(config)?;
+        switch.admit(group).await.map_err(|_| HostError::Stopped)?;
+        let (events_tx, events_rx) = mpsc::unbounded_channel();
+        let recovery = store.attach(group, events_tx.clone()).await?;
+        let prepared = prepare(recovery, &mut machine, self.mark, |snapshots, _, init| {
+            Ok(store.start_snapshots(snapshots, group, events_tx.clone(), init))
+        });
+        let Prepared { journal, recovered, snapshot_init, session_state, workers } =
+            prepared.await?;
+
+        let format = recovered.format.clone();
+        let (mut port, link) = switch.connect(&format);
+        port.counts_all_groups = is_main;
+        let environment = Environment {
+            catalog,
+            is_catalog,
+            clock: Arc::clone(if is_main { precise_clock } else { clock }),
+            transport: Box::new(port),
+            journal,
+            snapshot_init,
+            session_state,
+            meters: Arc::new(meters.sharing_histograms()),
+            events_tx,
+            events_rx,
+            recovered,
+        };
+        let mut config = config.clone();
+        config.priority = self.priority;
+        let Parts { node, mut driver, mut applier, shared } =
+            assemble(environment, machine, Arc::clone(&codec), config, options)?;
+        if let Some(reopen) = self.reopen {
+            applier.reopen_with(reopen);
+        }
+        driver.set_commit_delay(self.commit_delay);
+        shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
+        if is_main {
+            driver.attach_as_main(link);
+        } else {
+            driver.attach(link, host.resources().options.balance_leaders);
+            applier.sweep_only_while_needed();
+        }
+
+        let mut supervisor = Supervisor::new(format.replica, Arc::clone(&shared), workers);
+        if let Some(audit) = self.audit
+            && let Some(recorder) = applier.enable_audits(&audit, &format, codec).await
+        {
+            let Resources { audit_budget, record_budget, .. } = host.resources();
+            let record_budget = if is_main { Budget::default() } else { record_budget.clone() };
+            driver.enable_audits(audit_budget.clone(), audit.repair_without_evidence);
+            driver.enable_records(Arc::clone(&recorder), record_budget);
+            supervisor.recorder = Some(recorder);
+        }
+        host.register(node.identity, shared);
+        let applying = isolated(Box::pin(applier.run().in_current_span()), host.slow_threads());
+        let scheduler = &host.resources().scheduler;
+        let applying = scheduler.spawn_applier(applying);
+
+        // Removal from group 0 is removal from the cluster.
+        supervisor.set_hosted(group != GroupId::default());
+        let driving = scheduler.run_driver(driver.run().in_current_span(), is_main);
+        tokio::spawn(supervisor.supervise(driving, applying).in_current_span());
+        Ok(node)
+    }
+}

@@ -1,0 +1,745 @@
+//! The in-process [`Client`] and its retry logic.
+//!
+//! # Invariants
+//!
+//! - A command is retried only with the same session and number, or after it was certainly not
+//!   applied (rules S6 and S7 of protocol.md).
+//! - A command is reported as rejected only if no attempt can have applied it.
+
+use core::fmt;
+use core::marker::PhantomData;
+use core::num::NonZeroU32;
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{Either, ready};
+use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
+use paxos_core::value::{CommandKind, Level};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::low_level::node::raise::target_level;
+use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
+use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
+use crate::runtime::pipeline::run::Retry;
+use crate::runtime::shared::{Closing, Shared};
+use crate::runtime::wire::payload::{self, Payload};
+use crate::types::codec::CommandCodec;
+use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
+use crate::types::machine::StateMachine;
+use crate::types::machine::catalog;
+use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
+
+/// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
+///
+/// The node serves its clients in turn and, under contention, limits each to about one round trip's
+/// worth of in-flight bytes, so a busy client cannot starve the others. Clones count as one client;
+/// each call of [`crate::Node::client`] creates a new one. All clients share
+/// [`crate::NodeOptions::requests_max`].
+///
+/// # Example
+///
+/// ```
+/// # use paxos::{Client, ClientError, Consistency, StateMachine};
+/// # async fn run<M: StateMachine>(client: Client<M>, command: M::Command, query: M::Query)
+/// # -> Result<(), ClientError> {
+/// match client.execute_at(command).await {
+///     // Read your own write, on any node.
+///     Ok(applied) => drop(client.read(Consistency::AtLeast(applied.slot), query).await?),
+///     Err(ClientError::Rejected(why)) => println!("not applied, safe to retry: {why}"),
+///     Err(other) => println!("may have been applied: {other}"),
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Cancel safety
+///
+/// Dropping the future of [`Client::execute`] or a similar method stops the retries but does not
+/// withdraw the command. It may still be applied, as after [`ClientError::Unknown`], also by the
+/// retry of a concurrent call that shares its log entry.
+pub struct Client<M: StateMachine> {
+    shared: Arc<Shared>,
+    codec: Arc<dyn CommandCodec<M::Command>>,
+    requests: mpsc::UnboundedSender<Request>,
+    timeout: Duration,
+    /// Shared by clones, which therefore share one fair share.
+    bucket: ClientBucket,
+}
+
+impl<M: StateMachine> Clone for Client<M> {
+    fn clone(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            codec: Arc::clone(&self.codec),
+            requests: self.requests.clone(),
+            timeout: self.timeout,
+            bucket: self.bucket,
+        }
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Client<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+impl<M: StateMachine> Client<M> {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        codec: Arc<dyn CommandCodec<M::Command>>,
+        requests: mpsc::UnboundedSender<Request>,
+        timeout: Duration,
+    ) -> Self {
+        let bucket = shared.next_bucket();
+        Self { shared, codec, requests, timeout, bucket }
+    }
+
+    /// Returns a client of the same node with the given fair share.
+    pub(crate) fn in_bucket(&self, bucket: ClientBucket) -> Self {
+        Self { bucket, ..self.clone() }
+    }
+
+    /// Sets this client's request timeout. A timeout is reported at most 100 ms late.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Replicates `command`, applies it exactly once and returns the reply.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Rejected`] if the command was not applied and is safe to retry.
+    /// [`ClientError::Unknown`] if it may have been applied. [`ClientError::ReplyNotKept`] if it
+    /// was applied but its reply was lost.
+    pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
+        self.wait_for_level().await?;
+        self.check_admission()?;
+        let payload = self.encode(&command)?;
+        let deadline = self.deadline();
+        drop(command);
+        let applied = self.execute_once(payload, deadline, ReplyTo::COMMAND).await?;
+        Ok(applied.reply)
+    }
+
+    /// Like [`Client::execute_all_at`], but returns only the replies.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`], for all commands together.
+    pub async fn execute_all(
+        &self,
+        commands: Vec<M::Command>,
+    ) -> Result<Vec<M::Reply>, ClientError> {
+        self.execute_all_at(commands).await.map(|applied| applied.reply)
+    }
+
+    /// Applies several commands exactly once, in order and with no other command between them.
+    /// Returns their slot and one reply each.
+    ///
+    /// Either all reach the state machine or none does; there is no rollback if the state machine
+    /// refuses one. The group costs about as much as a single call, so it raises throughput
+    /// severalfold. An empty group sends nothing and returns slot zero.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. [`Rejection::TooLarge`] unless the commands, each counted with its
+    /// own header, fit in one batch ([`crate::Config::batch_bytes_max`]).
+    pub async fn execute_all_at(
+        &self,
+        commands: Vec<M::Command>,
+    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
+        if commands.is_empty() {
+            return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
+        }
+
+        self.wait_for_level().await?;
+        self.check_admission()?;
+
+        let payload = self.encode_all(&commands)?;
+        drop(commands);
+        self.execute_once(payload, self.deadline(), ReplyTo::GROUP).await
+    }
+
+    /// Like [`Client::execute`], but also returns the command's slot.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`].
+    pub async fn execute_at(&self, command: M::Command) -> Result<Applied<M::Reply>, ClientError> {
+        self.execute_with(Delivery::ExactlyOnce, command).await
+    }
+
+    /// Replicates `command` with the given delivery guarantee, and returns its slot and this node's
+    /// reply.
+    ///
+    /// The command is encoded and decoded once on the calling task, so one that the codec cannot
+    /// read back never reaches the log.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. After [`ClientError::Unknown`] the command was applied at most once.
+    pub async fn execute_with(
+        &self,
+        delivery: Delivery,
+        command: M::Command,
+    ) -> Result<Applied<M::Reply>, ClientError> {
+        self.wait_for_level().await?;
+        self.check_admission()?;
+        let payload = self.encode(&command)?;
+        drop(command);
+
+        let deadline = self.deadline();
+        match delivery {
+            Delivery::ExactlyOnce => self.execute_once(payload, deadline, ReplyTo::COMMAND).await,
+            Delivery::AtMostOnce => {
+                self.send_once(SessionTag::Single, payload, deadline, ReplyTo::COMMAND).await
+            }
+        }
+    }
+
+    /// Opens a caller-managed session for [`Client::execute_in_session`], which lets a command be
+    /// retried through any node. Returns the slot that opened it.
+    ///
+    /// The session lasts until it is closed, is idle for `ttl` by the log's clock, or is evicted by
+    /// newer sessions ([`paxos_core::session::Bounds`]).
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`]. Never reuse a session id: after an error, open another.
+    pub async fn open_session(
+        &self,
+        session: SessionId,
+        ttl: Duration,
+    ) -> Result<Slot, ClientError> {
+        let ttl = SessionTtl::from_duration(ttl);
+        self.execute_control(CommandKind::OpenSession { session, ttl }).await
+    }
+
+    /// Closes a session. Its records are dropped, and no further request in it is applied.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute`].
+    pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
+        self.execute_control(CommandKind::CloseSession { session }).await
+    }
+
+    /// Sends one attempt of a command in a caller-managed session. However many attempts are sent
+    /// with the same `name`, through whichever nodes, the command is applied at most once.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Rejected`] describes only this attempt, not earlier ones. After
+    /// [`ClientError::Unknown`], retry the same command with the same `name`.
+    pub async fn execute_in_session(
+        &self,
+        name: SessionRequest,
+        command: M::Command,
+    ) -> Result<Applied<M::Reply>, ClientError> {
+        self.wait_for_level().await?;
+        self.check_admission()?;
+        let payload = self.encode(&command)?;
+        drop(command);
+        self.attempt_encoded(Some(name), payload, ReplyTo::COMMAND).await
+    }
+
+    /// Like [`Client::execute_in_session`], for a group of commands as in
+    /// [`Client::execute_all_at`]. An empty group is still written to the log.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::execute_in_session`].
+    pub async fn execute_all_in_session(
+        &self,
+        name: SessionRequest,
+        commands: Vec<M::Command>,
+    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
+        self.wait_for_level().await?;
+        self.check_admission()?;
+        let payload = self.encode_all(&commands)?;
+        drop(commands);
+        self.attempt_encoded(Some(name), payload, ReplyTo::GROUP).await
+    }
+
+    /// Like [`Client::execute_with`], for a caller that has encoded its commands.
+    #[cfg(feature = "service")]
+    pub(crate) async fn execute_encoded<T: Send + 'static>(
+        &self,
+        delivery: Delivery,
+        payload: Payload,
+        reply_to: ReplyTo<M, T>,
+    ) -> Result<Applied<T>, ClientError> {
+        match delivery {
+            Delivery::ExactlyOnce => self.execute_once(payload, self.deadline(), reply_to).await,
+            Delivery::AtMostOnce => self.attempt_encoded(None, payload, reply_to).await,
+        }
+    }
+
+    /// Sends one attempt of an encoded command, outside any session if `name` is `None`.
+    pub(crate) async fn attempt_encoded<T: Send + 'static>(
+        &self,
+        name: Option<SessionRequest>,
+        payload: Payload,
+        reply_to: ReplyTo<M, T>,
+    ) -> Result<Applied<T>, ClientError> {
+        let tag = match name {
+            None => SessionTag::Single,
+            Some(SessionRequest { session, request, acknowledged_below }) => {
+                let kind = CommandKind::InSession { session, request };
+                if kind == catalog::ENTRY {
+                    return Err(ClientError::Rejected(Rejection::SessionUnknown));
+                }
+                SessionTag::Explicit(Box::new((kind, acknowledged_below)))
+            }
+        };
+        self.send_once(tag, payload, self.deadline(), reply_to).await
+    }
+
+    /// Replicates a control command, which the state machine does not see.
+    pub(crate) async fn execute_control(&self, kind: CommandKind) -> Result<Slot, ClientError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
+        let request_kind = RequestKind::Command(tag, Payload::default());
+        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
+        // The node stopped while it held the request.
+        reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
+    }
+
+    /// Sends one attempt of an entry for the catalog of groups, and waits until it is applied here.
+    #[cfg(feature = "service")]
+    pub(crate) async fn change_catalog(&self, entry: Bytes) -> Result<Slot, ClientError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let tag = SessionTag::Explicit(Box::new((catalog::ENTRY, RequestNumber::default())));
+        let waiter = Waiter::Session(reply_tx);
+        self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
+        // The node stopped while it held the request.
+        reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
+    }
+
+    pub(crate) fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
+        self.admit(command)?;
+        let payload = Payload::encode(&*self.codec, command);
+        let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
+        Ok(Payload { approval: self.approval(core::slice::from_ref(command)), ..payload })
+    }
+
+    pub(crate) fn encode_all(&self, commands: &[M::Command]) -> Result<Payload, ClientError> {
+        commands.iter().try_for_each(|command| self.admit(command))?;
+        let payload = Payload::group(&*self.codec, commands);
+        let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
+        Ok(Payload { approval: self.approval(commands), ..payload })
+    }
+
+    /// Returns the generation of the members' approvals, if they cover these commands. The commands
+    /// must be within the nesting limit.
+    pub(crate) fn approval(&self, commands: &[M::Command]) -> Option<NonZeroU32> {
+        let checker = self.shared.checker.get()?;
+        let has_shapes_in = self.codec.inspector()?.has_shapes_in;
+        checker.approval(|shapes| commands.iter().all(|command| has_shapes_in(command, shapes)))
+    }
+
+    /// Waits while a new cluster is being raised to its first level.
+    pub(crate) async fn wait_for_level(&self) -> Result<(), ClientError> {
+        if !self.shared.level_hold.is_set() {
+            return Ok(());
+        }
+        let deadline = self.deadline();
+        let is_late = move || self.shared.clock.now() >= deadline;
+        let is_raised = Box::pin(self.shared.level_hold.wait(is_late)).await;
+        if is_raised { Ok(()) } else { Err(ClientError::Rejected(Rejection::NoLeader)) }
+    }
+
+    /// Checks that the log's level allows this command (rule U3), and that there is room for it.
+    pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ClientError> {
+        let needed = M::level_of(command);
+        let raised = self.shared.level().machine;
+        if needed > raised {
+            return Err(ClientError::Rejected(Rejection::Level { needed, raised }));
+        }
+
+        if M::adds_data(command) && self.shared.shortage().is_some() {
+            return Err(ClientError::Rejected(Rejection::StorageFull));
+        }
+        Ok(())
+    }
+
+    /// Implements [`crate::Node::raise_level`]. Rule U1.
+    pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
+        let peers = self.shared.published(|published| published.levels.clone());
+        let level = target_level(level, self.shared.raisable_level(), peers)?;
+        let result = self.execute_control(CommandKind::Raise { level }).await;
+        result.map_err(RaiseError::Client)?;
+        Ok(self.shared.level())
+    }
+
+    /// Returns the log's level as of this node's last applied slot.
+    pub fn level(&self) -> Level {
+        self.shared.level()
+    }
+
+    fn deadline(&self) -> Time {
+        self.shared.clock.now().after(self.timeout)
+    }
+
+    /// Sends a command in the node's session, retrying until its outcome is known or it times out.
+    async fn execute_once<T: Send + 'static>(
+        &self,
+        payload: Payload,
+        deadline: Time,
+        reply_to: ReplyTo<M, T>,
+    ) -> Result<Applied<T>, ClientError> {
+        let retry_payload = RetryPayload::of(&payload);
+        let mut payload = Some(payload);
+        let mut retry = None::<Retry>;
+        let mut lost_session = None;
+        let mut attempt = Attempt::First;
+
+        loop {
+            let tag = match &retry {
+                Some(Retry::Alone(ticket)) => {
+                    SessionTag::Own(ticket.position, ticket.acknowledged_below())
+                }
+                Some(Retry::InRun(member)) => SessionTag::Run(member.clone()),
+                None => SessionTag::Next { lost: lost_session },
+            };
+
+            let payload = payload.take().unwrap_or_else(|| retry_payload.payload());
+            let failed = match self.send(tag, payload, deadline, attempt, reply_to).await {
+                Ok(applied) => return Ok(applied),
+                Err(failed) => failed,
+            };
+            retry = failed.retry.or(retry);
+
+            let is_late = || self.shared.clock.now() >= deadline;
+            match attempt.next_step(Err(failed.error)) {
+                Next::Done(outcome) => return outcome,
+                // Without its number a retry would be a different request.
+                Next::Retry(reason) if is_late() || retry.is_none() => {
+                    return Err(ClientError::Unknown(reason));
+                }
+                Next::Retry(reason) => attempt = Attempt::After(reason),
+                Next::RetryInNewSession if is_late() => {
+                    return Err(ClientError::Rejected(Rejection::SessionUnknown));
+                }
+                Next::RetryInNewSession => {
+                    lost_session = retry.take().map(|retry| retry.ticket().position.session);
+                }
+            }
+            self.shared.meters.requests_again.add(1);
+        }
+    }
+
+    /// Sends a command once, outside the node's session.
+    async fn send_once<T: Send + 'static>(
+        &self,
+        tag: SessionTag,
+        payload: Payload,
+        deadline: Time,
+        reply_to: ReplyTo<M, T>,
+    ) -> Result<Applied<T>, ClientError> {
+        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to).await;
+        outcome.map_err(|failed| failed.error)
+    }
+
+    /// Sends one attempt at once, and returns its outcome. The future holds only the reply channel,
+    /// which keeps those of all callers small.
+    fn send<T: Send + 'static>(
+        &self,
+        tag: SessionTag,
+        payload: Payload,
+        deadline: Time,
+        attempt: Attempt,
+        kind: ReplyTo<M, T>,
+    ) -> impl Future<Output = Outcome<T>> + use<M, T> {
+        let (reply_tx, reply_rx) = reply::channel();
+        match self.submit(tag, payload, deadline, attempt, (kind.0)(reply_tx)) {
+            Ok(()) => Either::Left(reply_rx),
+            Err(error) => Either::Right(ready(Err(error.into()))),
+        }
+    }
+
+    fn submit(
+        &self,
+        tag: SessionTag,
+        payload: Payload,
+        deadline: Time,
+        attempt: Attempt,
+        waiter: Waiter,
+    ) -> Result<(), ClientError> {
+        let bytes = payload::weight(&payload) + tag.encoded_len();
+        let bytes_max = self.shared.command_bytes_max;
+        if bytes > bytes_max {
+            return Err(ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }));
+        }
+        self.enqueue(RequestKind::Command(tag, payload), deadline, waiter, attempt)
+    }
+
+    /// Runs a linearizable query, which sees every command acknowledged before this call.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::read`].
+    pub async fn query(&self, query: M::Query) -> Result<M::Answer, ClientError> {
+        self.read(Consistency::Linearizable, query).await
+    }
+
+    /// Runs a query on this node's state machine with the given consistency. Writes nothing to the
+    /// log; concurrent reads share one read index request.
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`], for example when there is no leader or the read times out.
+    /// A read is always safe to retry.
+    pub async fn read(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+    ) -> Result<M::Answer, ClientError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let waiter = Waiter::Query(Box::new(Query { query, reply_tx }));
+        self.enqueue(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
+        // The node stopped while it held the request.
+        reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+    }
+
+    /// Waits until this node has applied every command acknowledged before this call.
+    #[cfg(feature = "service")]
+    pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let request_kind = RequestKind::Read(Consistency::Linearizable);
+        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
+        reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+    }
+
+    /// Refuses a command before it is encoded, so that an overloaded node spends little on it.
+    pub(crate) fn check_admission(&self) -> Result<(), ClientError> {
+        if self.shared.admission.is_full(self.bucket) && self.shared.closing() == Closing::No {
+            self.shared.meters.requests_busy.add(1);
+            return Err(ClientError::Rejected(Rejection::Busy));
+        }
+        Ok(())
+    }
+
+    fn enqueue(
+        &self,
+        kind: RequestKind,
+        deadline: Time,
+        waiter: Waiter,
+        attempt: Attempt,
+    ) -> Result<(), ClientError> {
+        let stopped = ClientError::Rejected(Rejection::Stopped);
+        if self.shared.closing() != Closing::No {
+            return Err(stopped);
+        }
+
+        match attempt {
+            Attempt::After(_) => self.shared.admission.admit_retry(self.bucket),
+            Attempt::First => {
+                if !self.shared.admission.admit(self.bucket) {
+                    self.shared.meters.requests_busy.add(1);
+                    return Err(ClientError::Rejected(Rejection::Busy));
+                }
+            }
+        }
+
+        let request = Request { kind, deadline, waiter, bucket: self.bucket };
+        self.requests.send(request).map_err(|_| stopped)
+    }
+}
+
+/// Pairs a kind of waiter with the type `T` that the apply task of an `M` sends to it.
+pub(crate) struct ReplyTo<M, T>(fn(ReplySender) -> Waiter, PhantomData<fn(M) -> T>);
+
+impl<M: StateMachine> ReplyTo<M, M::Reply> {
+    pub(crate) const COMMAND: Self = Self(Waiter::Command, PhantomData);
+}
+
+impl<M: StateMachine> ReplyTo<M, Vec<M::Reply>> {
+    pub(crate) const GROUP: Self = Self(Waiter::Group, PhantomData);
+}
+
+impl<M, T> Clone for ReplyTo<M, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<M, T> Copy for ReplyTo<M, T> {}
+
+/// Payloads up to this size are copied for retries. Sharing them would make every task on the path
+/// write to the same reference count.
+const COPIED_LEN_MAX: usize = 64;
+
+/// A payload kept for a retry.
+enum RetryPayload {
+    Copied(u8, [u8; COPIED_LEN_MAX]),
+    Shared(Payload),
+}
+
+impl RetryPayload {
+    fn of(payload: &Payload) -> Self {
+        let mut copy = [0; COPIED_LEN_MAX];
+        let bytes = &payload.bytes;
+        match (copy.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
+            (Some(prefix), Ok(len)) if !payload.is_group => {
+                prefix.copy_from_slice(bytes);
+                Self::Copied(len, copy)
+            }
+            _ => Self::Shared(payload.clone()),
+        }
+    }
+
+    fn payload(&self) -> Payload {
+        match self {
+            Self::Copied(len, copy) => {
+                Payload::one(Bytes::copy_from_slice(&copy[..usize::from(*len)]))
+            }
+            Self::Shared(payload) => payload.clone(),
+        }
+    }
+}
+
+/// Whether an earlier attempt may have applied the command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Attempt {
+    /// It was certainly not applied.
+    First,
+    /// The earlier outcome is unknown, for this reason.
+    After(Uncertainty),
+}
+
+/// The next step for a command that was sent in a session.
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum Next<T> {
+    /// Return this outcome.
+    Done(Result<T, ClientError>),
+    /// Retry unchanged: the outcome is unknown, for this reason.
+    Retry(Uncertainty),
+    /// Retry in a new session: the command was certainly not applied.
+    RetryInNewSession,
+}
+
+impl Attempt {
+    /// Decides the next step from this attempt's outcome and the earlier ones.
+    fn next_step<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
+        match (outcome, self) {
+            (Err(ClientError::Unknown(reason)), _) => match reason {
+                Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped => {
+                    Next::Retry(reason)
+                }
+                Uncertainty::Timeout | Uncertainty::Stopped | Uncertainty::SessionLost => {
+                    Next::Done(Err(ClientError::Unknown(reason)))
+                }
+            },
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => {
+                Next::RetryInNewSession
+            }
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
+                Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
+            }
+            // This attempt was not applied, but an earlier one may have been.
+            (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(reason)) => {
+                Next::Retry(reason)
+            }
+            (Err(ClientError::Rejected(_)), Self::After(reason)) => {
+                Next::Done(Err(ClientError::Unknown(reason)))
+            }
+            (outcome, _) => Next::Done(outcome),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REASONS: [Uncertainty; 3] =
+        [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Skipped];
+
+    #[test]
+    fn retry_payload_is_preserved_at_any_length() {
+        for len in [0, 1, COPIED_LEN_MAX - 1, COPIED_LEN_MAX, COPIED_LEN_MAX + 1, 300, 1000] {
+            for is_group in [false, true] {
+                let bytes = (0..len).map(|byte| byte as u8).collect();
+                let payload = Payload::new(bytes, is_group);
+                let retry_payload = RetryPayload::of(&payload);
+                assert_eq!(
+                    (retry_payload.payload(), retry_payload.payload()),
+                    (payload.clone(), payload)
+                );
+
+                assert_eq!(
+                    matches!(retry_payload, RetryPayload::Copied(..)),
+                    len <= COPIED_LEN_MAX && !is_group
+                );
+            }
+        }
+    }
+
+    /// **S7** A command is retried only in its original session and with its original number,
+    /// unless it certainly was not applied. It is reported as rejected only if no attempt can have
+    /// applied it.
+    #[test]
+    fn rejects_only_if_no_attempt_may_have_applied() {
+        let rejections = [
+            Rejection::NoLeader,
+            Rejection::Busy,
+            Rejection::StorageFull,
+            Rejection::Superseded,
+            Rejection::Stopped,
+            Rejection::StaleRequest,
+            Rejection::SessionUnknown,
+        ];
+
+        for reason in REASONS {
+            for rejection in &rejections {
+                let outcome: Result<u64, _> = Err(ClientError::Rejected(rejection.clone()));
+                let told = Err(ClientError::Rejected(rejection.clone()));
+                let lost_session = Err(ClientError::Unknown(Uncertainty::SessionLost));
+                let (first, later) = if *rejection == Rejection::SessionUnknown {
+                    (Next::RetryInNewSession, Next::Done(lost_session))
+                } else if *rejection == Rejection::Superseded {
+                    (Next::Done(told), Next::Retry(reason))
+                } else {
+                    (Next::Done(told), Next::Done(Err(ClientError::Unknown(reason))))
+                };
+
+                assert_eq!(Attempt::First.next_step(outcome.clone()), first, "{rejection}");
+                assert_eq!(
+                    Attempt::After(reason).next_step(outcome),
+                    later,
+                    "{rejection} after {reason}"
+                );
+            }
+        }
+    }
+
+    /// S7: only a command whose outcome is unknown is retried.
+    #[test]
+    fn retries_lost_requests_but_not_final_outcomes() {
+        for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {
+            for reason in REASONS {
+                let outcome: Result<u64, _> = Err(ClientError::Unknown(reason));
+                assert_eq!(attempt.next_step(outcome), Next::Retry(reason));
+            }
+
+            let slot = Slot::new(7);
+            let ends = [
+                Ok(1),
+                Err(ClientError::ReplyNotKept { slot }),
+                Err(ClientError::Unknown(Uncertainty::Timeout)),
+                Err(ClientError::Unknown(Uncertainty::Stopped)),
+                Err(ClientError::Unknown(Uncertainty::SessionLost)),
+            ];
+
+            for outcome in ends {
+                assert_eq!(attempt.next_step(outcome.clone()), Next::Done(outcome));
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A stream of the commands that the state machine applied, read from the replica's log.
+//!
+//! # Invariants
+//!
+//! - From its first slot on, a stream yields exactly the commands that the state machine got, in
+//!   the same order.
+//! - It ends rather than skip a slot, and stays ended.
+
+use core::fmt;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::stream::{self, Stream};
+use paxos_core::ids::{LogClock, Slot};
+
+use crate::low_level::node::Node;
+use crate::low_level::node::applied_stream::{AppliedSlot, AppliedStream};
+use crate::runtime::shared::Shared;
+use crate::types::error::StreamEnd;
+use crate::types::machine::{Batch, StateMachine};
+
+/// A command that the state machine applied. Its slot and index identify it on every replica.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct AppliedCommand<C> {
+    /// The slot that holds the command.
+    pub slot: Slot,
+    /// The command's position among those applied in this slot, from zero: its index in
+    /// [`Batch::commands`].
+    pub index: usize,
+    /// The log's clock in this slot, as in [`Batch::clock`].
+    pub clock: LogClock,
+    /// The command.
+    pub command: C,
+}
+
+/// The commands that a node applies, in order and each exactly once. Created by
+/// [`Node::commands`] or [`Node::commands_from`].
+///
+/// Duplicates from retries, and other commands that never reached the state machine, are left out.
+/// The stream reads the log, so a slow reader does not delay the node.
+///
+/// # Example
+///
+/// A consumer that resumes after the last command that it handled:
+///
+/// ```
+/// # use paxos::{Node, Slot, StateMachine, StreamEnd};
+/// # async fn run<M: StateMachine>(node: Node<M>, mut handled: (Slot, usize))
+/// # -> Result<(), StreamEnd> {
+/// let mut commands = node.commands_from(handled.0);
+/// loop {
+///     let applied = commands.next().await?;
+///     if (applied.slot, applied.index) > handled {
+///         // Handle `applied.command`, and store the position with its effect.
+///         handled = (applied.slot, applied.index);
+///     }
+/// }
+/// # }
+/// ```
+pub struct CommandStream<C> {
+    shared: Arc<Shared>,
+    slots: AppliedStream<C>,
+    /// The rest of the current slot.
+    ready: VecDeque<AppliedCommand<C>>,
+    ended: Option<StreamEnd>,
+}
+
+impl<C> fmt::Debug for CommandStream<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommandStream").field("slots", &self.slots).finish_non_exhaustive()
+    }
+}
+
+impl<M: StateMachine> Node<M> {
+    /// Streams the commands that this node applies from now on, each exactly once.
+    ///
+    /// A node that has just started may still be replaying its log, so these can include commands
+    /// from before the restart. To exclude them, run a linearizable query first.
+    pub fn commands(&self) -> CommandStream<M::Command> {
+        self.commands_from(self.shared.applied().next())
+    }
+
+    /// Streams the commands applied in `slot` and later, each exactly once: first past ones from
+    /// the log, then new ones as they are applied.
+    ///
+    /// The stream ends with [`StreamEnd::Trimmed`] at a slot that was trimmed from the log, or that
+    /// is in a snapshot that this node restored, at startup or from a peer. The consumer must then
+    /// catch up from the state, and continue with the slot after it.
+    pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
+        let shared = self.shared();
+        let slots = self.applied_from(slot);
+        CommandStream { shared, slots, ready: VecDeque::new(), ended: None }
+    }
+}
+
+impl<C: 'static> CommandStream<C> {
+    /// Waits for the next applied command.
+    ///
+    /// # Errors
+    ///
+    /// [`StreamEnd::Trimmed`] if the next slot is no longer available, with the first that is. Any
+    /// error ends the stream, and later calls return it again.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: no command is lost if the future is dropped.
+    pub async fn next(&mut self) -> Result<AppliedCommand<C>, StreamEnd> {
+        loop {
+            if let Some(command) = self.ready.pop_front() {
+                return Ok(command);
+            }
+            if let Some(end) = &self.ended {
+                return Err(end.clone());
+            }
+            self.ended = self.read_slot().await.err();
+        }
+    }
+
+    /// Converts this into a [`Stream`], which ends after the first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<AppliedCommand<C>, StreamEnd>> {
+        stream::unfold(Some(self), |state| async {
+            let mut this = state?;
+            let item = this.next().await;
+            let rest = item.is_ok().then_some(this);
+            Some((item, rest))
+        })
+    }
+
+    /// Queues the applied commands of the next slot. Cancel safe.
+    async fn read_slot(&mut self) -> Result<(), StreamEnd> {
+        // A restored snapshot may be ahead of the log's first slot.
+        let first = self.shared.unapplied.first();
+        if self.slots.position() < first {
+            return Err(StreamEnd::Trimmed { first });
+        }
+
+        let (slot, value) = self.slots.next_value().await?;
+        let omitted = self.shared.unapplied.positions(slot)?;
+        if let AppliedSlot::Batch(batch) = self.slots.decode(slot, &value, &omitted)? {
+            let Batch { clock, commands, .. } = batch;
+            let applied = |(index, command)| AppliedCommand { slot, index, clock, command };
+            self.ready.extend(commands.into_iter().enumerate().map(applied));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! The way from a [`super::RemoteClient`] to its group, for requests that are already encoded.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use paxos_core::port::ClientConnector;
+use paxos_env::time;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout_at;
+
+use crate::low_level::remote::client::call::{Call, CallKind, Phase, Progress};
+use crate::low_level::remote::client::calls::{Calls, Timeouts};
+use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
+use crate::low_level::remote::client::reconnect::Reconnector;
+use crate::low_level::remote::wire::{Outcome, WAITS_MAX};
+use crate::low_level::remote::{GRACE, after};
+use crate::types::error::{ClientError, Rejection, Uncertainty};
+
+/// Delivers calls to one group.
+#[async_trait]
+pub(crate) trait Channel: Send + Sync {
+    /// Sends a call, and retries it as its kind allows until the timeout.
+    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome;
+}
+
+/// The handle of the task that keeps a link to some node. The task ends when this is dropped.
+pub(crate) struct Connection {
+    calls: mpsc::UnboundedSender<Call>,
+    permits: Arc<Semaphore>,
+    wait_permits: Arc<Semaphore>,
+}
+
+impl Connection {
+    /// Connects to the first node that answers.
+    pub(crate) async fn open(
+        connector: Arc<dyn ClientConnector>,
+        options: RemoteOptions,
+    ) -> Result<Self, ConnectError> {
+        options.check()?;
+        if connector.replicas().is_empty() {
+            return Err(ConnectError::NoNodes);
+        }
+
+        let (calls, inbox) = mpsc::unbounded_channel();
+        let (first, linked) = oneshot::channel();
+        let permits = Arc::new(Semaphore::new(options.requests_max));
+        let reconnector = Reconnector {
+            connector,
+            calls: Calls::new(Timeouts::of(&options)),
+            options,
+            inbox,
+            first: Some(first),
+            greeted_at: None,
+            rejection: None,
+            swept_at: time::now(),
+        };
+        tokio::spawn(reconnector.run());
+
+        linked.await.expect("the task reports its first connection while a client exists")?;
+        Ok(Self { calls, permits, wait_permits: Arc::new(Semaphore::new(WAITS_MAX)) })
+    }
+}
+
+#[async_trait]
+impl Channel for Connection {
+    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
+        let permit = if kind.is_wait() {
+            Arc::clone(&self.wait_permits).acquire_owned().await.ok()
+        } else {
+            Arc::clone(&self.permits).try_acquire_owned().ok()
+        };
+        let permit = permit.ok_or(ClientError::Rejected(Rejection::Busy))?;
+
+        let is_read = matches!(kind, CallKind::Read(..));
+        let deadline = after(time::now(), timeout);
+        let progress = Progress::new();
+        let guard = Withdraw(progress.clone());
+        let (answer, answered) = oneshot::channel();
+        let call =
+            Call { kind, deadline, progress, answer, permit, number: None, uncertainty: None };
+        self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
+
+        if let Ok(Ok(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
+            return outcome;
+        }
+        Err(match guard.0.withdraw() {
+            Phase::Sent if is_read => ClientError::Rejected(Rejection::TimedOut),
+            Phase::Sent => ClientError::Unknown(Uncertainty::Timeout),
+            Phase::Waiting(why) => ClientError::Rejected(why),
+            Phase::Withdrawn => unreachable!("only this future withdraws its call"),
+        })
+    }
+}
+
+/// A guard that withdraws a call on drop.
+struct Withdraw(Progress);
+
+impl Drop for Withdraw {
+    fn drop(&mut self) {
+        self.0.withdraw();
+    }
+}

@@ -1,0 +1,250 @@
+//! Retries the calls of one group over a route that all groups share (protocol.md, "Routing").
+//!
+//! Each call waits and retries by itself, so a group without a leader does not delay the others.
+//!
+//! # Invariants
+//!
+//! - A command that may have been proposed is retried only in its session and with its number.
+//! - A command is reported as rejected only if no attempt can have been proposed.
+
+mod tracking;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use async_trait::async_trait;
+use paxos_core::ids::{GroupId, SessionTtl};
+use paxos_core::pacing::Backoff;
+use paxos_env::time;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout_at};
+
+use self::tracking::Tracking;
+pub(crate) use self::tracking::Versioned;
+use crate::low_level::remote::after;
+use crate::low_level::remote::client::call::CallKind;
+use crate::low_level::remote::client::calls::Timeouts;
+use crate::low_level::remote::client::channel::{Channel, Connection};
+use crate::low_level::remote::client::session::{Number, Session};
+use crate::low_level::remote::wire::{Operation, Outcome};
+use crate::runtime::wire::payload::Payload;
+use crate::types::error::{ClientError, Rejection, Uncertainty};
+use crate::types::request::SessionRequest;
+
+/// The first and the longest pause between two attempts.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The number of groups without a handle whose sessions are kept for the next handle.
+const IDLE_GROUPS_MAX: usize = 1 << 14;
+
+/// Carries single attempts to any group.
+#[async_trait]
+pub(crate) trait Route: Send + Sync {
+    /// Lets at most one replica act on `operation`, once. [`Rejection::Stopped`] means that the route
+    /// itself has ended.
+    async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome;
+}
+
+#[async_trait]
+impl Route for Connection {
+    async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome {
+        match self.call(CallKind::Attempt(group, operation), timeout).await {
+            // Only that host has stopped, and the connection moves to another.
+            Err(ClientError::Rejected(Rejection::Stopped)) => {
+                Err(ClientError::Rejected(Rejection::Unreachable))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+/// The sessions of one host or remote client, one per group. All handles of a group share it.
+pub(crate) struct Sessions {
+    timeouts: Timeouts,
+    /// The number of a group's calls that are in flight at once. Further ones wait.
+    in_flight_max: usize,
+    groups: Mutex<BTreeMap<GroupId, Arc<GroupSession>>>,
+}
+
+impl Sessions {
+    pub(crate) fn new(timeouts: Timeouts, in_flight_max: usize) -> Self {
+        Self { timeouts, in_flight_max, groups: Mutex::default() }
+    }
+
+    /// Returns a channel to `group`. Its session is opened by the first command.
+    pub(crate) fn channel(&self, group: GroupId, route: Arc<dyn Route>) -> Arc<RoutedChannel> {
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        if groups.len().is_multiple_of(IDLE_GROUPS_MAX) && !groups.contains_key(&group) {
+            groups.retain(|_, session| Arc::strong_count(session) > 1);
+        }
+
+        let session = groups.entry(group).or_insert_with(|| {
+            Arc::new(GroupSession {
+                state: Mutex::new(Session::new()),
+                opening: tokio::sync::Mutex::new(()),
+                in_flight: Semaphore::new(self.in_flight_max),
+                tracking: Tracking::new(),
+            })
+        });
+        let session = Arc::clone(session);
+        Arc::new(RoutedChannel { group, route, session, timeouts: self.timeouts })
+    }
+}
+
+struct GroupSession {
+    state: Mutex<Session>,
+    /// Held by the call that opens the session.
+    opening: tokio::sync::Mutex<()>,
+    in_flight: Semaphore,
+    tracking: Tracking,
+}
+
+impl GroupSession {
+    fn state(&self) -> MutexGuard<'_, Session> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Allocates a request number, if the session is open.
+    fn allocate(&self) -> Option<Ticket<'_>> {
+        let mut state = self.state();
+        let number = state.is_open().then(|| state.allocate())?;
+        let name = state.header(number).expect("the session is open");
+        Some(Ticket { session: self, number, name })
+    }
+}
+
+/// Keeps a request number unacknowledged until it is dropped.
+struct Ticket<'a> {
+    session: &'a GroupSession,
+    number: Number,
+    name: SessionRequest,
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.session.state().release(self.number);
+    }
+}
+
+/// The [`Channel`] to one group over a [`Route`].
+pub(crate) struct RoutedChannel {
+    group: GroupId,
+    route: Arc<dyn Route>,
+    session: Arc<GroupSession>,
+    timeouts: Timeouts,
+}
+
+#[async_trait]
+impl Channel for RoutedChannel {
+    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
+        let deadline = after(time::now(), timeout);
+        let permit = timeout_at(deadline.into(), self.session.in_flight.acquire()).await;
+        let _permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
+
+        let operation = match kind {
+            CallKind::ExactlyOnce(payload) => return self.execute(payload, deadline).await,
+            CallKind::AtMostOnce(payload) => Operation::Command(None, payload),
+            CallKind::InSession(name, payload) => Operation::Command(Some(name), payload),
+            CallKind::Open(session, ttl) => Operation::Open(session, ttl),
+            CallKind::Close(session) => Operation::Close(session),
+            CallKind::Read(consistency, query) => Operation::Read(consistency, query),
+            CallKind::Attempt(..) => unreachable!("single attempts go to the route"),
+        };
+        self.send(operation, deadline).await
+    }
+}
+
+impl RoutedChannel {
+    /// Sends a command in the group's session, or in a new one if that has expired.
+    async fn execute(&self, payload: Payload, deadline: Instant) -> Outcome {
+        loop {
+            let Some(ticket) = self.session.allocate() else {
+                self.open_session(deadline).await.map_err(ClientError::Rejected)?;
+                continue;
+            };
+
+            let operation = Operation::Command(Some(ticket.name), payload.clone());
+            let outcome = self.send(operation, deadline).await;
+            if outcome != Err(ClientError::Rejected(Rejection::SessionUnknown)) {
+                return outcome;
+            }
+
+            self.session.state().lost(ticket.number);
+            if time::now() >= deadline {
+                return outcome;
+            }
+        }
+    }
+
+    /// Opens the session, unless another call does. Each id is proposed at most once (rule S6).
+    async fn open_session(&self, deadline: Instant) -> Result<(), Rejection> {
+        let turn = timeout_at(deadline.into(), self.session.opening.lock()).await;
+        let _turn = turn.map_err(|_| Rejection::NoLeader)?;
+        // The previous holder of the lock may have been cancelled.
+        self.session.state().answered(false);
+
+        let ttl = SessionTtl::from_duration(self.timeouts.session_ttl);
+        loop {
+            let Some(session) = self.session.state().start_open() else { return Ok(()) };
+            let limit = deadline.min(after(time::now(), self.timeouts.attempt));
+            let outcome = self.send(Operation::Open(session, ttl), limit).await;
+            self.session.state().answered(outcome.is_ok());
+
+            let rejection = match outcome {
+                Ok(_) => return Ok(()),
+                Err(ClientError::Rejected(rejection)) => rejection,
+                Err(_) => Rejection::NoLeader,
+            };
+            if !is_transient(&rejection) || time::now() + PAUSE_MAX >= deadline {
+                return Err(rejection);
+            }
+            sleep(PAUSE_MAX).await;
+        }
+    }
+
+    /// Sends the same operation until its outcome is final or the deadline is near.
+    pub(crate) async fn send(&self, operation: Operation, deadline: Instant) -> Outcome {
+        let is_repeatable = !matches!(operation, Operation::Command(None, _) | Operation::Open(..));
+        let mut uncertainty = None;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        loop {
+            let left = deadline.saturating_duration_since(time::now());
+            let timeout = if is_repeatable { left.min(self.timeouts.attempt) } else { left };
+            let outcome = self.route.attempt(self.group, operation.clone(), timeout).await;
+
+            let (error, may_retry) = match (outcome, uncertainty) {
+                (Err(ClientError::Unknown(_)), _) if operation.is_read() => {
+                    (ClientError::Rejected(Rejection::TimedOut), true)
+                }
+                (Err(ClientError::Unknown(why)), _) => {
+                    uncertainty = Some(why);
+                    (ClientError::Unknown(why), is_repeatable && why != Uncertainty::SessionLost)
+                }
+                (Err(ClientError::Rejected(Rejection::SessionUnknown)), Some(_)) => {
+                    (ClientError::Unknown(Uncertainty::SessionLost), false)
+                }
+                // This attempt had no effect, but an earlier one may have.
+                (Err(ClientError::Rejected(rejection)), Some(why)) => {
+                    (ClientError::Unknown(why), rejection.is_retryable())
+                }
+                (Err(ClientError::Rejected(rejection)), None) => {
+                    let may_retry = is_transient(&rejection);
+                    (ClientError::Rejected(rejection), may_retry)
+                }
+                (outcome, _) => return outcome,
+            };
+            if !may_retry || time::now() + backoff.pause() >= deadline {
+                return Err(error);
+            }
+
+            sleep(backoff.next_pause()).await;
+        }
+    }
+}
+
+/// Returns whether to retry after a rejection, instead of passing it to the caller.
+fn is_transient(rejection: &Rejection) -> bool {
+    rejection.is_unavailable() || *rejection == Rejection::Superseded
+}

@@ -1,0 +1,181 @@
+//! Executes encoded requests on a local replica.
+//!
+//! # Invariants
+//!
+//! - Requests go through [`Client`], like local ones, but in sessions that no node uses.
+//! - A command is proposed only after the codec has decoded it.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use paxos_core::ids::{ReplicaId, SessionId, Slot};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::low_level::node::Node;
+use crate::low_level::node::client::{Client, ReplyTo};
+use crate::low_level::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
+use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::shared::Shared;
+use crate::runtime::wire::payload::Payload;
+use crate::types::codec::{CodecError, CommandCodec, Limits, checked};
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::StateMachine;
+use crate::types::request::{Consistency, SessionRequest};
+
+/// The reason why a query is refused if its type is not known to be serializable.
+pub(crate) const NO_QUERIES: &str = "the group's kind serves no queries; call \
+                                     `Kinds::machine_queries` for its state machine on every host";
+
+/// Who sent a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    /// Its fair share of the replica's queue.
+    pub(crate) bucket: ClientBucket,
+    /// See [`crate::low_level::remote::wire::Hello::removes_defaults`].
+    pub(crate) removes_defaults: bool,
+}
+
+/// Executes requests without exposing the type of the state machine.
+#[async_trait]
+pub(crate) trait Executor: Send + Sync {
+    /// Makes one attempt of a request.
+    async fn execute(&self, request: Request, requester: Requester) -> Outcome;
+
+    /// Returns whether requests may name a group, and ask for its version.
+    fn can_route(&self) -> bool {
+        false
+    }
+}
+
+/// Decodes a state machine's queries and encodes its answers.
+pub(crate) struct QueryCodec<M: StateMachine> {
+    decode: fn(&[u8], Limits) -> Result<M::Query, CodecError>,
+    encode: fn(&M::Answer, Limits) -> Result<Bytes, CodecError>,
+}
+
+impl<M: StateMachine<Query: DeserializeOwned, Answer: Serialize>> QueryCodec<M> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            decode: |bytes, limits| checked::decode(bytes, Some(limits)),
+            encode: checked::encode_one_way,
+        })
+    }
+}
+
+/// The [`Executor`] of one replica.
+pub(crate) struct NodeExecutor<M: StateMachine> {
+    pub(super) replica: ReplicaId,
+    pub(super) client: Client<M>,
+    pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
+    pub(super) shared: Arc<Shared>,
+    queries: Option<Arc<QueryCodec<M>>>,
+}
+
+#[async_trait]
+impl<M: StateMachine> Executor for NodeExecutor<M> {
+    async fn execute(&self, request: Request, requester: Requester) -> Outcome {
+        let Requester { bucket, removes_defaults } = requester;
+        let client = self.client.in_bucket(bucket).with_timeout(request.timeout);
+        let done = |slot| Done { slot, payload: Bytes::new() };
+
+        match request.operation {
+            Operation::Command(name, payload) => {
+                match self.propose(&client, name, payload, removes_defaults).await {
+                    // An older client would close the link at an error that it does not know.
+                    Err(ClientError::Rejected(Rejection::Unsupported(why)))
+                        if !removes_defaults =>
+                    {
+                        Err(codec_rejection(CodecError(why.to_string())))
+                    }
+                    outcome => outcome,
+                }
+            }
+            Operation::Open(session, ttl) => {
+                let ttl = Duration::from_millis(ttl.millis());
+                client.open_session(remote_session_id(session), ttl).await.map(done)
+            }
+            Operation::Close(session) => {
+                client.close_session(remote_session_id(session)).await.map(done)
+            }
+            Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
+            Operation::Describe | Operation::VersionedRead(..) | Operation::Wait(_) => {
+                Err(ClientError::Rejected(Rejection::NotRouted))
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> NodeExecutor<M> {
+    pub(crate) fn new(node: &Node<M>, queries: Option<Arc<QueryCodec<M>>>) -> Self {
+        Self {
+            replica: node.identity.replica,
+            client: node.client(),
+            codec: node.codec(),
+            shared: node.shared(),
+            queries,
+        }
+    }
+
+    /// Validates and executes a command. One that does not decode would stop every node at its slot
+    /// (rule C2).
+    async fn propose(
+        &self,
+        client: &Client<M>,
+        name: Option<SessionRequest>,
+        payload: Payload,
+        removes_defaults: bool,
+    ) -> Outcome {
+        client.wait_for_level().await?;
+        let payload = self.validate(payload, removes_defaults)?;
+
+        let limits = Limits::response(self.codec.nesting_max());
+        let name =
+            name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
+        let (slot, reply) = if payload.is_group {
+            let applied = client.attempt_encoded(name, payload, ReplyTo::GROUP).await?;
+            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
+        } else {
+            let applied = client.attempt_encoded(name, payload, ReplyTo::COMMAND).await?;
+            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
+        };
+
+        match reply {
+            Ok(payload) => Ok(Done { slot, payload }),
+            Err(error) => {
+                tracing::warn!(
+                    slot = slot.number(),
+                    %error,
+                    "applied a command, but cannot send its reply"
+                );
+                Err(ClientError::ReplyNotKept { slot })
+            }
+        }
+    }
+
+    async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
+        let Some(queries) = &self.queries else {
+            return Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())));
+        };
+
+        let nesting_max = self.codec.nesting_max();
+        let query = (queries.decode)(query, Limits::request(nesting_max));
+        let answer = client.read(consistency, query.map_err(codec_rejection)?).await?;
+        match (queries.encode)(&answer, Limits::response(nesting_max)) {
+            Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
+            Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
+        }
+    }
+}
+
+pub(super) fn codec_rejection(error: CodecError) -> ClientError {
+    ClientError::Rejected(Rejection::Codec(error.0))
+}
+
+/// Maps a session id into the range of remote clients, whose upper 16 bits are zero. A node's own
+/// sessions have its nonzero replica id there, so clients cannot use them (rule C1).
+fn remote_session_id(session: SessionId) -> SessionId {
+    SessionId::new(session.bits() & SESSION_ID_MASK)
+}

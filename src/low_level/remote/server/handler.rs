@@ -1,0 +1,207 @@
+//! Serves one client link, and passes its requests to an [`Executor`].
+
+use core::future::{pending, poll_fn};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use paxos_core::ballot::Ballot;
+use paxos_core::membership::KeyPin;
+use paxos_core::port::ClientLink;
+use paxos_env::time;
+use tokio::time::sleep_until;
+
+use crate::low_level::node;
+use crate::low_level::remote::server::connection::{LinkLimits, ServerConn};
+use crate::low_level::remote::server::executor::{Executor, Requester};
+use crate::low_level::remote::server::options::ServeOptions;
+use crate::low_level::remote::server::quota::{Counts, Quota};
+use crate::low_level::remote::wire::{HEAD_BYTES, Operation, Outcome, Request, Welcome};
+use crate::low_level::remote::{LinkIo, READ_BYTES, after, poll_link};
+use crate::runtime::shared::Shared;
+use crate::types::error::{ClientError, Rejection};
+
+/// The state shared by all links of one server.
+pub(crate) struct Server {
+    pub(crate) identity: node::NodeIdentity,
+    pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) options: ServeOptions,
+}
+
+/// The reason why a link ends.
+enum End {
+    /// The client disconnected, or the link failed.
+    Gone,
+    /// The node has stopped.
+    Stopped,
+    /// The client broke the protocol or timed out.
+    Cut(String),
+}
+
+/// Serves one link until it ends, then closes it.
+pub(crate) async fn serve_link(mut link: Box<dyn ClientLink>, quota: Quota, server: Arc<Server>) {
+    match run_link(&mut *link, &server).await {
+        End::Gone => {}
+        End::Stopped => link.close("the node has stopped"),
+        End::Cut(reason) => {
+            server.counts.cut.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(remote = %link.remote(), %reason, "disconnecting a client");
+            link.close(&reason);
+        }
+    }
+    drop(quota);
+}
+
+enum Event {
+    LinkIo(io::Result<LinkIo>),
+    Answered(u64, Outcome),
+    NodeStopped,
+    TimedOut,
+}
+
+/// Runs the event loop of one link.
+async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
+    // Each link gets its own fair share of the node's queue, so it cannot starve the others.
+    let bucket = server.shared.next_bucket();
+    let mut conn = ServerConn::new(server.welcome(), server.limits());
+    let mut running = FuturesUnordered::new();
+    let mut buffer = vec![0; READ_BYTES];
+    let mut stopped = server.shared.stopped.subscribe();
+    let mut has_stopped = false;
+    let key = link.key();
+    let greeting_deadline = after(time::now(), server.options.greeting_timeout);
+
+    // The time by which the client must read some of its pending answers.
+    let mut stall_deadline = None;
+    loop {
+        while !has_stopped && let Some(next) = conn.next().transpose() {
+            match next {
+                Ok(request) => {
+                    server.counts.requests.fetch_add(1, Ordering::Relaxed);
+                    let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
+                    running.push(server.answer(request, requester, key));
+                }
+                Err(error) => return End::Cut(error.to_string()),
+            }
+        }
+
+        if has_stopped && conn.leave() {
+            return End::Stopped;
+        }
+
+        let has_output = !conn.out().is_empty();
+        let stall = after(time::now(), server.options.stall_timeout);
+        stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
+
+        let limit = stall_deadline.or((!conn.is_greeted()).then_some(greeting_deadline));
+        let mut into = (!has_stopped && conn.wants_bytes()).then_some(&mut buffer[..]);
+        let is_due = has_output || into.is_some();
+        let out = conn.out();
+        let event = tokio::select! {
+            result = poll_fn(|cx| poll_link(link, cx, out, into.as_deref_mut())), if is_due => {
+                Event::LinkIo(result)
+            }
+            Some((number, outcome)) = running.next() => Event::Answered(number, outcome),
+            _ = stopped.wait_for(Option::is_some), if !has_stopped => Event::NodeStopped,
+            () = wait_until(limit) => Event::TimedOut,
+        };
+
+        match event {
+            Event::LinkIo(Ok(LinkIo::Wrote)) => stall_deadline = None,
+            Event::LinkIo(Ok(LinkIo::Read(0)) | Err(_)) => return End::Gone,
+            Event::LinkIo(Ok(LinkIo::Read(count))) => conn.feed(&buffer[..count]),
+            Event::Answered(number, outcome) => {
+                conn.answer(number, outcome);
+                collect_answers(&mut running, &mut conn).await;
+            }
+            Event::NodeStopped => has_stopped = true,
+            Event::TimedOut if has_output => {
+                return End::Cut("the client is not reading its answers".to_owned());
+            }
+            Event::TimedOut => return End::Cut("timed out waiting for the greeting".to_owned()),
+        }
+    }
+}
+
+/// Queues all further answers that are ready, so that they share one write.
+async fn collect_answers(
+    running: &mut FuturesUnordered<impl Future<Output = (u64, Outcome)>>,
+    conn: &mut ServerConn,
+) {
+    let mut has_yielded = false;
+    loop {
+        match running.next().now_or_never() {
+            Some(Some((number, outcome))) => conn.answer(number, outcome),
+            // The apply task may be halfway through the replies of a slot.
+            None if !has_yielded => {
+                has_yielded = true;
+                tokio::task::yield_now().await;
+            }
+            Some(None) | None => return,
+        }
+    }
+}
+
+/// Sleeps until the given time, or forever if there is none.
+async fn wait_until(limit: Option<Instant>) {
+    match limit {
+        Some(limit) => sleep_until(limit.into()).await,
+        None => pending().await,
+    }
+}
+
+impl Server {
+    fn welcome(&self) -> Welcome {
+        let leader = self.shared.events.borrow().leader.map(Ballot::leader);
+        let frame_max = self.shared.command_bytes_max.saturating_add(HEAD_BYTES);
+        Welcome {
+            cluster: self.identity.cluster,
+            group: self.identity.group,
+            frame_max: u32::try_from(frame_max).unwrap_or(u32::MAX),
+            requests_max: u32::try_from(self.options.requests_max).unwrap_or(u32::MAX),
+            replica: self.identity.replica,
+            leader,
+            can_close: true,
+            can_route: self.executor.can_route(),
+            has_versions: self.executor.can_route(),
+        }
+    }
+
+    fn limits(&self) -> LinkLimits {
+        LinkLimits {
+            requests: self.options.requests_max,
+            request_bytes: self.options.request_bytes_max,
+            answer_bytes: self.options.answer_bytes_max,
+        }
+    }
+
+    async fn answer(
+        &self,
+        mut request: Request,
+        requester: Requester,
+        key: Option<KeyPin>,
+    ) -> (u64, Outcome) {
+        let number = request.number;
+        let group = request.group.unwrap_or(self.identity.group);
+        let is_open = matches!(request.operation, Operation::Open(..));
+        let opened_max = self.options.sessions_per_minute_max;
+        if is_open && !self.counts.may_open(key, group, opened_max, time::now()) {
+            return (number, Err(ClientError::Rejected(Rejection::Busy)));
+        }
+
+        request.timeout = request.timeout.min(self.options.timeout_max);
+        let is_routed = request.group.is_some();
+        let outcome = self.executor.execute(request, requester).await;
+
+        // A client retries often while a group has no reachable replica, and opens nothing.
+        if is_open && is_routed && outcome == Err(ClientError::Rejected(Rejection::Unreachable)) {
+            self.counts.refund_open(key, group);
+        }
+        (number, outcome)
+    }
+}

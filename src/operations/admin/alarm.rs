@@ -1,0 +1,41 @@
+//! Clears the alarm that a diverged state has left.
+
+use std::sync::Arc;
+
+use paxos_core::ids::ReplicaId;
+use serde::{Deserialize, Serialize};
+
+use crate::operations::admin::plain;
+use crate::operations::admin::wire::{Answer, Fault, FaultCode};
+use crate::runtime::shared::Shared;
+
+/// The result of clearing divergence alarms.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct AlarmReport {
+    /// The node or host.
+    #[serde(with = "plain")]
+    pub replica: ReplicaId,
+    /// The number of groups whose alarm was cleared.
+    pub cleared: usize,
+}
+
+/// Clears the alarms of these groups, unless one of them still awaits its repair.
+pub(super) async fn clear(replica: ReplicaId, groups: Vec<Arc<Shared>>) -> Answer {
+    let failed = |reason| Answer::Error(Fault { code: FaultCode::Failed, reason });
+    if groups.iter().any(|shared| shared.is_diverged()) {
+        return failed("the state still differs; wait until it is repaired".to_owned());
+    }
+
+    let mut cleared = 0;
+    for shared in groups {
+        let Some(standing) = shared.standing.get() else { continue };
+        standing.change(|record| {
+            cleared += usize::from(record.diverged.is_none() && record.alarm.take().is_some());
+        });
+        if let Err(error) = Arc::clone(standing).store().await {
+            return failed(format!("{error}; the alarm will return after a restart"));
+        }
+    }
+    Answer::AlarmCleared(AlarmReport { replica, cleared })
+}

@@ -1,0 +1,211 @@
+//! Derives the problems of one replica from what its tasks have published.
+//!
+//! It sends nothing and waits for nothing, so it works on a stuck replica and wakes no idle one.
+
+use paxos_core::ids::{Epoch, ReplicaId, Time};
+use paxos_core::membership::Membership;
+use paxos_core::port::DiskSpace;
+
+use crate::base::problem::Problem;
+use crate::runtime::shared::Shared;
+use crate::runtime::status::{Leadership, Pace, Published};
+use crate::types::capacity::MemoryUsage;
+use crate::types::cluster::replica_ids::host_of;
+
+/// A replica's contact with its leader.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum LeaderContact {
+    Connected,
+    /// There has been none for less than the request timeout.
+    Electing,
+    Lost,
+}
+
+#[derive(Debug)]
+pub(crate) struct Diagnosis {
+    /// The reported problems, then the derived ones. The other fields are not repeated here.
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) leader: LeaderContact,
+    pub(crate) is_caught_up: bool,
+    pub(crate) is_stopped: bool,
+    /// The hosts of the other members that are unreachable or behind.
+    pub(crate) missing: Vec<ReplicaId>,
+    /// Whether the replica votes, and the other live voters are no quorum.
+    pub(crate) is_needed: bool,
+    /// The epoch of the newest membership that a replica without a leader knows, and its voters' hosts.
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only hosts have a catalog"))]
+    pub(crate) last_voters: Option<(Epoch, Vec<ReplicaId>)>,
+}
+
+impl Diagnosis {
+    pub(crate) fn of(shared: &Shared) -> Self {
+        let stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);
+        if let Some(reason) = stopped {
+            return Self::of_stopped(reason);
+        }
+
+        let now = shared.clock.now();
+        let mut problems = shared.problems.list();
+        problems.extend(memory_problem(&shared.meters.memory.usage()));
+        let knows_leader = *shared.leadership.borrow() != Leadership::Unknown;
+        shared.published(|published| {
+            let progress = &published.progress;
+            let is_overdue = |since| progress.limit.is_some_and(|limit| now.since(since) > limit);
+            let leader = match progress.leaderless_since {
+                Some(since) if is_overdue(since) => LeaderContact::Lost,
+                _ if knows_leader => LeaderContact::Connected,
+                _ => LeaderContact::Electing,
+            };
+
+            add_disk_problems(published, &mut problems);
+            if shared.is_disk_low() {
+                let cause = "snapshots will not fit on the disk if the state grows";
+                problems.push(Problem::warning(
+                    "disk_low",
+                    cause,
+                    "enlarge the volume, or delete data through the service, never its files",
+                ));
+            }
+            problems.extend(delay(shared, published, is_overdue));
+            add_warnings(published, &mut problems);
+
+            let own = published.status.replica;
+            let is_live = |id| progress.live_peers.contains(&id);
+            let members = published.membership.members();
+            let newest =
+                published.memberships.last().filter(|_| leader != LeaderContact::Connected);
+            Self {
+                problems,
+                leader,
+                is_caught_up: progress.pace == Pace::Current
+                    && published.snapshots.receiving.is_none()
+                    && !shared.is_incomplete()
+                    && !shared.is_unverified(),
+                is_stopped: false,
+                missing: members
+                    .filter(|member| member.id != own && !is_live(member.id))
+                    .map(host_of)
+                    .collect(),
+                is_needed: published.memberships.iter().any(|(_, membership)| {
+                    membership.voter_index(own).is_some() && !has_quorum(membership, is_live)
+                }),
+                last_voters: newest.map(|(_, membership)| {
+                    (membership.epoch(), membership.voters().iter().map(host_of).collect())
+                }),
+            }
+        })
+    }
+
+    /// Describes a replica that has stopped or could not start.
+    pub(crate) fn of_stopped(reason: String) -> Self {
+        Self {
+            problems: vec![Problem::unready(
+                "stopped",
+                reason,
+                "fix the cause and restart this node",
+            )],
+            leader: LeaderContact::Lost,
+            is_caught_up: false,
+            is_stopped: true,
+            missing: Vec::new(),
+            is_needed: false,
+            last_voters: None,
+        }
+    }
+}
+
+/// Returns whether the voters that count can both elect a leader and commit.
+pub(crate) fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
+    let voters = membership.voters_where(counts);
+    membership.quorums().is_prepare_quorum(voters) && membership.quorums().is_accept_quorum(voters)
+}
+
+fn memory_problem(usage: &MemoryUsage) -> Option<Problem> {
+    let (name, effect) = if usage.is_low {
+        ("memory_low", "memory is low, so commands that add data are refused")
+    } else if usage.is_filling() {
+        ("memory_filling", "memory will soon be low")
+    } else {
+        return None;
+    };
+
+    let data = usage.data_bytes >> 20;
+    let quota = usage.quota_bytes? >> 20;
+    let resident =
+        usage.resident_bytes.map(|bytes| format!(", and the process {} MiB", bytes >> 20));
+    let resident = resident.unwrap_or_default();
+    Some(Problem::warning(
+        name,
+        format!("{effect}: the data takes {data} of its {quota} MiB{resident}"),
+        "delete data, or raise the memory limit, and `host.memory_quota_bytes` if it is set",
+    ))
+}
+
+fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {
+    if published.disk_space == DiskSpace::Full {
+        let cause = "the log has no space for commands";
+        problems.push(Problem::unready("disk_full", cause, "free space or enlarge the volume"));
+    }
+    if published.progress.is_disk_stalled {
+        let cause = "a write to the log has not returned within `disk_stall`";
+        problems.push(Problem::unready("disk_stalled", cause, "check the disk and its load"));
+    }
+
+    if let Some((first, last)) = published.status.repairing {
+        problems.push(Problem::unready(
+            "log_repair",
+            format!("slots {} to {} of the log are damaged", first.number(), last.number()),
+            "keep the other members running until they are repaired, and check the disk",
+        ));
+    }
+}
+
+/// Returns the most specific reason why requests take longer than their timeout, if they do.
+fn delay(
+    shared: &Shared,
+    published: &Published,
+    is_overdue: impl Fn(Time) -> bool,
+) -> Option<Problem> {
+    let applied = shared.applied();
+    let progress = &published.progress;
+    if shared.call_started().is_some_and(&is_overdue) {
+        Some(Problem::unready(
+            "apply_stuck",
+            format!("a call of the state machine after {applied} has exceeded `request_timeout`"),
+            "look for blocking work in a command, query or snapshot, and restart this node if it lasts",
+        ))
+    } else if !published.is_quiescent && is_overdue(published.at) {
+        Some(Problem::unready(
+            "driver_stuck",
+            "the replica's task has not run within `request_timeout`",
+            "check the CPU load, and look for code that blocks the runtime's threads",
+        ))
+    } else if progress.pace == Pace::Behind && progress.leaderless_since.is_none() {
+        Some(Problem::unready(
+            "behind",
+            format!("the state, at {applied}, is more than `request_timeout` behind the log"),
+            "if it does not catch up, check this node's disk, network and CPU, and that a peer has \
+             an intact state to copy",
+        ))
+    } else {
+        None
+    }
+}
+
+fn add_warnings(published: &Published, problems: &mut Vec<Problem>) {
+    if let Some((peer, mismatch)) = published.mismatches.first() {
+        let remedy = "give all members the same settings";
+        problems.push(Problem::warning("settings_mismatch", format!("{peer}: {mismatch}"), remedy));
+    }
+    if let Some(alarm) = published.clock.alarm() {
+        problems.push(Problem::warning("clock", alarm, "correct the clock that is wrong"));
+    }
+
+    if published.comparison.history.is_some() {
+        problems.push(Problem::warning(
+            "history_conflict",
+            "another member has committed different values",
+            "start all members, so that the one in the minority stops",
+        ));
+    }
+}

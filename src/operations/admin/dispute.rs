@@ -1,0 +1,54 @@
+//! Settles a dispute between states in favour of one replica, on an operator's order.
+
+use core::time::Duration;
+
+use paxos_core::ids::ReplicaId;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::operations::admin::plain;
+use crate::operations::admin::wire::{Answer, Fault, FaultCode};
+use crate::runtime::mailbox::Control;
+use crate::runtime::shared::Shared;
+
+/// The request for a check is repeated, because it may be lost or the leader may change.
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// The result of choosing a state.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct KeptStateReport {
+    /// The replica whose state was kept.
+    #[serde(with = "plain")]
+    pub replica: ReplicaId,
+}
+
+/// Marks the replica's state as chosen, and waits for the verdict.
+pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
+    let failed =
+        |reason: &str| Answer::Error(Fault { code: FaultCode::Failed, reason: reason.to_owned() });
+    let Some(standing) = shared.standing.get().filter(|standing| standing.choose()) else {
+        return failed("this replica's state is not waiting for a choice; see `paxosctl health`");
+    };
+
+    let losses = shared.metrics().states_diverged;
+    let verdict = async {
+        while standing.record().is_chosen {
+            shared.request(Control::Recheck);
+            sleep(ASK_INTERVAL).await;
+        }
+    };
+    if timeout(VERDICT_TIMEOUT, verdict).await.is_err() {
+        return failed(
+            "no verdict has kept this state yet: that needs a leader, and a state that has dropped \
+             no field and that the absent voters could make win; the choice stands until this node \
+             restarts",
+        );
+    }
+
+    if shared.metrics().states_diverged > losses {
+        return failed("another state was kept first");
+    }
+    Answer::StateKept(KeptStateReport { replica })
+}

@@ -1,0 +1,90 @@
+//! The answer to a health request.
+
+use paxos_core::ids::ReplicaId;
+use serde::{Deserialize, Serialize};
+
+use crate::base::problem::Problem;
+use crate::operations::admin::diagnosis::{Diagnosis, LeaderContact};
+use crate::operations::admin::plain;
+
+/// A node's verdict on itself, with all causes and remedies.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct HealthReport {
+    /// The node's id, once it is a member.
+    #[serde(with = "plain")]
+    pub replica: Option<ReplicaId>,
+    /// Whether it serves requests: no problem makes it unready.
+    pub ready: bool,
+    /// Whether it has not stopped, nor stalled for longer than the setting `livez_stall`.
+    pub live: bool,
+    /// Its problems. Those that make it unready come first.
+    pub problems: Vec<Problem>,
+    /// Whether every group that it votes in has a quorum of other voters that are connected and
+    /// have caught up. A crash within the last election timeout may not be known yet.
+    pub can_stop: bool,
+    /// The reason why it should not be stopped now.
+    pub needed_because: Option<String>,
+    /// With the problem `waiting`, a stable name for its cause, such as `no_majority`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
+}
+
+impl HealthReport {
+    /// Returns the report of a node without problems.
+    pub(crate) fn new(replica: Option<ReplicaId>) -> Self {
+        Self {
+            replica,
+            ready: true,
+            live: true,
+            problems: Vec::new(),
+            can_stop: true,
+            needed_because: None,
+            waiting: None,
+        }
+    }
+
+    /// Returns the report of a node that runs one replica.
+    pub(crate) fn of(replica: ReplicaId, diagnosis: Diagnosis) -> Self {
+        let mut report = Self { live: !diagnosis.is_stopped, ..Self::new(Some(replica)) };
+        report.add(diagnosis.problems);
+        if report.live && diagnosis.leader != LeaderContact::Connected {
+            report.add([Problem::unready(
+                "no_leader",
+                "this node has no contact with a leader",
+                "check that a majority is up and connected. If it is gone for good, see `paxosctl \
+                 recover`",
+            )]);
+        } else if report.ready && !diagnosis.is_caught_up {
+            report.add([Problem::unready(
+                "catching_up",
+                "this node is fetching or replaying the log, or awaits its promotion",
+                "wait, and keep the other members running",
+            )]);
+        }
+
+        if !diagnosis.missing.is_empty() {
+            let missing: Vec<_> = diagnosis.missing.iter().map(ToString::to_string).collect();
+            report.add([Problem::warning(
+                "members_missing",
+                format!("unreachable or behind: {}", missing.join(", ")),
+                "start or replace each, or remove it if it is gone for good",
+            )]);
+        }
+        if diagnosis.is_needed {
+            report.mark_needed_by("the cluster");
+        }
+        report
+    }
+
+    pub(crate) fn add(&mut self, problems: impl IntoIterator<Item = Problem>) {
+        self.problems.extend(problems);
+        self.problems.sort_by_key(|problem| problem.severity);
+        self.ready = !self.problems.iter().any(Problem::is_unready);
+    }
+
+    pub(crate) fn mark_needed_by(&mut self, groups: &str) {
+        self.can_stop = false;
+        self.needed_because.get_or_insert(format!("{groups} would have no quorum of live voters"));
+    }
+}

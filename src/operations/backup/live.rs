@@ -1,0 +1,132 @@
+//! Backs up a running node.
+//!
+//! The driver task takes a snapshot and opens it. A separate thread copies it to the file, so the
+//! export delays neither the node nor its log.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use paxos_core::port::{SnapshotReader, StorageError};
+use paxos_env::{fs, thread};
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use crate::low_level::node::{Node, NodeIdentity, control};
+use crate::operations::backup::error::{BackupError, failed};
+use crate::operations::backup::file::Writer;
+use crate::operations::backup::info::{BackupInfo, BackupOrigin, BackupSource};
+use crate::operations::backup::sink::copy_snapshot;
+use crate::runtime::driver::END_TIMEOUT;
+use crate::runtime::shared::Shared;
+use crate::types::error::{MakeSnapshotError, StopReason};
+use crate::types::machine::StateMachine;
+
+impl<M: StateMachine> Node<M> {
+    /// Takes a snapshot of everything this node knows to be committed, and writes it to a new
+    /// backup file.
+    ///
+    /// Returns once the file is complete and durable. Only its owner can read it. The node keeps
+    /// serving meanwhile. A lagging node's backup lacks the latest writes, so prefer the leader.
+    /// A leader without a quorum may lag too. Restore the file with [`super::Backup::found`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if `file` exists or cannot be written, or if the node cannot take a snapshot.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the export. The file is still written, unless the node
+    /// is shut down first.
+    pub async fn export(&self, file: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
+        let shared = self.shared();
+        let identity = self.identity;
+        let file = file.as_ref().to_owned();
+        let path = file.clone();
+        // Spawned, so that the export continues if the caller drops the future.
+        let exporting = tokio::spawn(async move { export(&shared, identity, file).await });
+        exporting.await.unwrap_or_else(|error| {
+            Err(failed("cannot write", &path)(std::io::Error::other(error)))
+        })
+    }
+}
+
+pub(crate) async fn export(
+    shared: &Shared,
+    identity: NodeIdentity,
+    file: PathBuf,
+) -> Result<BackupInfo, BackupError> {
+    let path = file.clone();
+    let exists = on_thread(&file, move || Ok(fs::symlink_metadata(path).is_ok()));
+    if exists.await? {
+        return Err(BackupError::Exists { path: file });
+    }
+
+    let mut snapshot = control::open_image(shared).await.map_err(BackupError::Snapshot)?;
+    let NodeIdentity { cluster, group, replica } = identity;
+    let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
+    let path = file.clone();
+    let mut stopped = shared.stopped.subscribe();
+    let watched = stopped.clone();
+    let application = shared.application.get().cloned();
+    let guard = shared.delay_end();
+
+    let written = on_thread(&file, move || {
+        let mut writer = Writer::create(&path, origin, application.as_deref())?;
+        let mut reader = UntilShutdown { reader: snapshot.reader.as_mut(), stopped: &watched };
+        match copy_snapshot(&mut reader, &snapshot.meta, &mut writer) {
+            Ok(()) => writer.finish(),
+            Err(_) if is_shut_down(&watched) => Err(STOPPED),
+            Err(error) => Err(error),
+        }
+    });
+
+    let mut written = core::pin::pin!(written);
+    tokio::select! {
+        biased;
+        result = &mut written => return result,
+        _ = stopped.wait_for(Option::is_some) => {}
+    }
+
+    // Give the thread time to remove its unfinished file before the process exits.
+    if let Ok(result) = timeout(END_TIMEOUT, &mut written).await {
+        return result;
+    }
+
+    drop(guard);
+    written.await
+}
+
+const STOPPED: BackupError = BackupError::Snapshot(MakeSnapshotError::Stopped);
+
+fn is_shut_down(stopped: &watch::Receiver<Option<StopReason>>) -> bool {
+    matches!(*stopped.borrow(), Some(StopReason::Shutdown | StopReason::RuntimeDropped))
+}
+
+/// A snapshot reader that reports EOF once the node is shut down.
+struct UntilShutdown<'a> {
+    reader: &'a mut dyn SnapshotReader,
+    stopped: &'a watch::Receiver<Option<StopReason>>,
+}
+
+impl SnapshotReader for UntilShutdown<'_> {
+    fn read_at(&mut self, offset: u64, bytes_max: usize) -> Result<Bytes, StorageError> {
+        if is_shut_down(self.stopped) {
+            return Ok(Bytes::new());
+        }
+        self.reader.read_at(offset, bytes_max)
+    }
+}
+
+/// Runs file I/O on a detached thread. With Tokio's blocking pool, a hung file system would block
+/// dropping the runtime.
+async fn on_thread<T: Send + 'static>(
+    file: &Path,
+    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
+    let (sender, result) = oneshot::channel();
+    // The caller may have given up.
+    thread::spawn("paxos-backup", move || drop(sender.send(work())))
+        .map_err(failed("cannot write", file))?;
+    let panicked = |_| failed("cannot write", file)(std::io::Error::other("its thread panicked"));
+    result.await.map_err(panicked)?
+}

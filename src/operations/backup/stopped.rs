@@ -1,0 +1,121 @@
+//! Backs up the directory of a stopped replica without modifying it.
+
+use std::path::Path;
+
+use paxos_core::bootstrap::{known_prefix, salvage};
+use paxos_core::ids::{GroupId, Slot};
+use paxos_core::port::{LoadRange, Recovered, StorageError};
+use paxos_storage::inspect::Inspection;
+use paxos_storage::private;
+
+use crate::operations::backup::error::{BackupError, failed};
+use crate::operations::backup::file::Writer;
+use crate::operations::backup::info::{BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES};
+use crate::operations::backup::sink::{Sink, copy_snapshot};
+use crate::types::error::MakeSnapshotError;
+
+/// The slots to copy from a directory.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Extent {
+    /// Only those known to be committed.
+    Committed,
+    /// Also those that may have been acknowledged to clients (rule B6).
+    Survivor,
+}
+
+/// Backs up a stopped replica: its newest snapshot and all later slots that it knows to be
+/// committed.
+///
+/// Blocks on disk I/O. The directory is locked during the call and is not modified. If root calls
+/// this, the file belongs to the owner of the directory that it is written to.
+///
+/// The backup of a lagging replica lacks the latest writes. If only such replicas survive, see
+/// [`super::survey`].
+///
+/// # Errors
+///
+/// Fails if the directory is in use, damaged or has nothing committed, if its state machine is on
+/// disk, or if `file` exists or cannot be written.
+pub fn export_stopped(
+    dir: impl AsRef<Path>,
+    file: impl AsRef<Path>,
+) -> Result<BackupInfo, BackupError> {
+    export_stopped_group(dir.as_ref(), None, None, file.as_ref())
+}
+
+/// Like [`export_stopped`], for any group of the directory, and with the name of its application.
+///
+/// # Errors
+///
+/// As [`export_stopped`], and if the directory has no replica of the group.
+pub fn export_stopped_group(
+    dir: &Path,
+    group: Option<GroupId>,
+    application: Option<&str>,
+    file: &Path,
+) -> Result<BackupInfo, BackupError> {
+    let mut inspection = Inspection::open(dir)?;
+    if let Some(group) = group
+        && !inspection.turn_to(group)
+    {
+        let what = format!("{} has no replica of {group}", dir.display());
+        return Err(StorageError::Mismatch { what }.into());
+    }
+
+    let recovered = inspection.recovered()?;
+    if known_prefix(&recovered) == Slot::ZERO {
+        return Err(BackupError::Snapshot(MakeSnapshotError::Nothing));
+    }
+
+    let format = inspection.format();
+    let cluster = format.cluster;
+    let group = format.group;
+    let replica = format.replica;
+    let origin = BackupOrigin { source: BackupSource::Stopped, cluster, group, replica };
+    let mut writer = Writer::create(file, origin, application)?;
+    let unfinished = writer.unfinished_path();
+    private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
+    copy_directory(&mut inspection, &recovered, Extent::Committed, &mut writer)?;
+    writer.finish()
+}
+
+/// Copies a directory's snapshot and log to `sink`.
+pub(crate) fn copy_directory(
+    inspection: &mut Inspection,
+    recovered: &Recovered,
+    extent: Extent,
+    sink: &mut impl Sink,
+) -> Result<(), BackupError> {
+    let mut copied = Slot::ZERO;
+    if let Some(meta) = &recovered.snapshot {
+        if let Some(head) = inspection.shallow_snapshot(meta) {
+            sink.shallow(meta, head)?;
+        } else {
+            let reader = inspection.open_snapshot(meta)?;
+            let mut reader = reader.expect("the snapshot was listed under the directory's lock");
+            copy_snapshot(reader.as_mut(), meta, sink)?;
+        }
+        copied = meta.slot;
+    }
+
+    let through = known_prefix(recovered);
+    while copied < through {
+        let group = recovered.format.group;
+        let from = copied.next();
+        let loaded = inspection.load(LoadRange { group, from, through, bytes_max: PIECE_BYTES })?;
+        if loaded.values.is_empty() {
+            let what = format!("{from} is committed, but its value is missing from the log");
+            return Err(StorageError::Corrupt { what }.into());
+        }
+
+        for value in loaded.values {
+            copied = copied.next();
+            sink.value(copied, value)?;
+        }
+    }
+
+    if extent == Extent::Survivor {
+        salvage(recovered).into_iter().try_for_each(|kept| sink.value(kept.slot, kept.value))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,252 @@
+//! Decides whether this release reads a command as its sender meant it (protocol.md, U6 to U8).
+//!
+//! The driver asks the members before it proposes a command, the server of remote clients checks
+//! what they send, and the apply task checks what it finds in the log. They share one [`Checker`].
+
+mod items;
+mod lineage;
+mod probe;
+
+use core::num::NonZeroU32;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+
+use bytes::Bytes;
+use paxos_core::ids::ReplicaId;
+
+pub(crate) use self::lineage::ReleaseId;
+use self::lineage::{Lineage, Standing};
+pub(crate) use self::probe::without_defaults;
+use self::probe::{Loss, LossKind};
+use crate::runtime::wire::compat_frame::OBJECTION_BYTES_MAX;
+use crate::runtime::wire::payload::{self, Payload};
+use crate::types::codec::CodecError;
+use crate::types::codec::inspector::{Reencoded, Schema, mix};
+
+/// The most shapes that a node remembers. It then starts over.
+const SHAPES_MAX: usize = 8192;
+
+/// The shapes of commands that all reachable members have approved.
+#[derive(Debug)]
+struct Approved {
+    /// Sorted.
+    shapes: Vec<u64>,
+    /// Changes whenever the approvals lapse.
+    generation: NonZeroU32,
+}
+
+/// What one replica knows about its own release and those of its peers.
+#[derive(Debug)]
+pub(crate) struct Checker {
+    pub(crate) schema: Schema,
+    pub(crate) release: ReleaseId,
+    lineage: Mutex<Lineage>,
+    approved: RwLock<Approved>,
+    peers: Mutex<BTreeMap<ReplicaId, ReleaseId>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Checker {
+    /// `stored` is the result of [`Checker::lineage`] before the restart, or empty.
+    pub(crate) fn new(schema: Schema, level: u32, stored: &[u8]) -> Self {
+        let release = ReleaseId(lineage::shorten(mix((schema.fingerprint)(), level.into())));
+        let mut lineage = Lineage::decode(stored).unwrap_or_default();
+        lineage.start(release);
+        Self {
+            schema,
+            release,
+            lineage: Mutex::new(lineage),
+            approved: RwLock::new(Approved { shapes: Vec::new(), generation: NonZeroU32::MIN }),
+            peers: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn lineage(&self) -> Bytes {
+        lock(&self.lineage).encode()
+    }
+
+    /// Records a peer's release, and adds its lineage to this replica's.
+    pub(crate) fn merge(&self, peer: ReplicaId, release: ReleaseId, lineage: &[u8]) {
+        lock(&self.peers).insert(peer, release);
+        if let Some(lineage) = Lineage::decode(lineage) {
+            lock(&self.lineage).merge(lineage, self.release);
+        }
+    }
+
+    /// Returns whether the peer ran this release when it was last connected.
+    pub(crate) fn is_alike(&self, peer: ReplicaId) -> bool {
+        lock(&self.peers).get(&peer) == Some(&self.release)
+    }
+
+    /// Returns the generation of the approved shapes, if they satisfy `suffice`.
+    pub(crate) fn approval(&self, suffice: impl FnOnce(&[u64]) -> bool) -> Option<NonZeroU32> {
+        let approved = self.approved.read().unwrap_or_else(PoisonError::into_inner);
+        suffice(&approved.shapes).then_some(approved.generation)
+    }
+
+    pub(crate) fn approve(&self, new: &BTreeSet<u64>) {
+        let shapes = &mut self.approved.write().unwrap_or_else(PoisonError::into_inner).shapes;
+        if shapes.len() + new.len() > SHAPES_MAX {
+            shapes.clear();
+        }
+
+        for shape in new.iter().take(SHAPES_MAX) {
+            if let Err(index) = shapes.binary_search(shape) {
+                shapes.insert(index, *shape);
+            }
+        }
+    }
+
+    /// Forgets the approved shapes, and returns the next generation.
+    pub(crate) fn forget_approvals(&self) -> NonZeroU32 {
+        let mut approved = self.approved.write().unwrap_or_else(PoisonError::into_inner);
+        approved.shapes.clear();
+        approved.generation = approved.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
+        approved.generation
+    }
+
+    /// Returns the shapes of commands that this node is about to propose, and records their fields.
+    pub(crate) fn shapes(&self, payload: &Payload) -> Result<BTreeSet<u64>, CodecError> {
+        let mut shapes = BTreeSet::new();
+        for command in payload::parts(&payload.bytes, payload.is_group) {
+            self.record_fields(&(self.schema.reencode)(&command?)?, &mut shapes);
+        }
+        Ok(shapes)
+    }
+
+    /// Adds the command's fields to the lineage, unless its shapes are among those `seen`.
+    fn record_fields(&self, command: &Reencoded, seen: &mut BTreeSet<u64>) {
+        if command.outline.shapes.is_subset(seen) {
+            return;
+        }
+        seen.extend(&command.outline.shapes);
+
+        let is_new = |path: &str| !lock(&self.lineage).has_field(self.release, path);
+        for (path, default) in probe::defaults(self.schema, command, is_new) {
+            lock(&self.lineage).add_field(self.release, &path, default);
+        }
+    }
+
+    /// Reads a command from another process. The error is an objection.
+    fn reencode(&self, command: &[u8]) -> Result<Reencoded, String> {
+        (self.schema.reencode)(command).map_err(|error| {
+            let near =
+                probe::failed_at(self.schema, command).map(|path| format!(", near `{path}`"));
+            truncated(error.0 + &near.unwrap_or_default())
+        })
+    }
+
+    fn standing(&self, loss: &Loss) -> Standing {
+        lock(&self.lineage).standing(self.release, &loss.path, loss.digest)
+    }
+
+    /// Checks the commands that a peer of release `sender` wants to propose, and records their
+    /// fields. The error says what this release lacks. Rule U6.
+    pub(crate) fn check_proposed(
+        &self,
+        payload: &Payload,
+        sender: ReleaseId,
+    ) -> Result<(), String> {
+        let is_later = lock(&self.lineage).follows(self.release, sender);
+        let mut shapes = BTreeSet::new();
+        let mut losses = BTreeSet::new();
+        for command in payload::parts(&payload.bytes, payload.is_group) {
+            let command = command.map_err(|error| error.0)?;
+            let copy = self.reencode(&command)?;
+            self.record_fields(&copy, &mut shapes);
+            losses.extend(probe::losses(self.schema, &command, &copy));
+        }
+
+        losses.retain(|loss| !(is_later && loss.kind == LossKind::Field));
+        refuse(&losses)
+    }
+
+    /// Checks a remote client's commands, and returns them as this release encodes them. A client
+    /// that cannot remove defaults is assumed to have empty ones. Rule U7.
+    pub(crate) fn check_remote(
+        &self,
+        payload: &Payload,
+        removes_defaults: bool,
+    ) -> Result<Payload, String> {
+        let mut commands = Vec::new();
+        let mut losses = BTreeSet::new();
+        for command in payload::parts(&payload.bytes, payload.is_group) {
+            let command = command.map_err(|error| error.0)?;
+            let copy = self.reencode(&command)?;
+            losses.extend(probe::losses(self.schema, &command, &copy));
+            commands.push(copy.bytes.into());
+        }
+        if losses.is_empty() {
+            // Older members may know only the client's names, which are aliases here.
+            return Ok(payload.clone());
+        }
+
+        losses.retain(|loss| match self.standing(loss) {
+            Standing::Removed if loss.kind == LossKind::Field => false,
+            Standing::Default => removes_defaults,
+            Standing::Needed => true,
+            Standing::Removed | Standing::Unknown => removes_defaults || !loss.is_empty,
+        });
+        refuse(&losses).map(|()| payload.with_commands(commands))
+    }
+
+    /// Checks a command in the log. Returns whether a value is ignored that other replicas may have
+    /// used, and fails if a later release needs it or it may only have been renamed. Rule U8.
+    pub(crate) fn check_logged(&self, command: &[u8]) -> Result<bool, CodecError> {
+        // Only a command beyond the nesting limit fails here, and no node of this release sends one.
+        let Ok(copy) = (self.schema.reencode)(command) else { return Ok(false) };
+        let mut ignores_value = false;
+        for loss in probe::losses(self.schema, command, &copy) {
+            match self.standing(&loss) {
+                Standing::Default => {}
+                Standing::Removed if loss.kind != LossKind::Field && !loss.is_empty => {
+                    return Err(CodecError(format!(
+                        "this release would lose `{}`, which an earlier release has used. If it was \
+                         renamed, add `#[serde(alias)]`; otherwise keep it declared, or take a \
+                         snapshot with that release first",
+                        loss.path
+                    )));
+                }
+                Standing::Removed | Standing::Unknown => ignores_value |= !loss.is_empty,
+                Standing::Needed => {
+                    return Err(CodecError(format!(
+                        "this release would ignore `{}`, which a later release has used; run that \
+                         release, and take a snapshot and trim the log on every member before \
+                         rolling back. If this release removes \
+                         the field on purpose, increase its `level`",
+                        loss.path
+                    )));
+                }
+            }
+        }
+        Ok(ignores_value)
+    }
+}
+
+/// Returns whether every command is valid CBOR, so that some release may be able to decode it.
+pub(crate) fn is_well_formed(payload: &Payload) -> bool {
+    payload::parts(&payload.bytes, payload.is_group)
+        .all(|part| part.is_ok_and(|command| items::Items::parse(&command).is_some()))
+}
+
+/// Fails with an objection that names the losses, if there are any.
+fn refuse(losses: &BTreeSet<Loss>) -> Result<(), String> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+    let mut paths: Vec<_> = losses.iter().map(|loss| loss.path.as_str()).collect();
+    paths.dedup();
+    Err(truncated(format!("`{}` would be lost", paths.join("`, `"))))
+}
+
+fn truncated(mut objection: String) -> String {
+    let end = (0..=OBJECTION_BYTES_MAX).rfind(|end| objection.is_char_boundary(*end));
+    objection.truncate(end.unwrap_or(0));
+    objection
+}
+
+#[cfg(all(test, feature = "service"))]
+mod tests;

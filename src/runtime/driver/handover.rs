@@ -1,0 +1,365 @@
+//! Moves leadership away from a replica that cannot do a leader's job (rules E13 and E14).
+//!
+//! # Invariants
+//!
+//! - A fit replica sends nothing unless it is asked, and checks itself only when its timers run.
+//! - A successor is chosen from the reports that arrived since the last question.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::pacing::Backoff;
+use paxos_core::port::{DiskSpace, Lane};
+
+use crate::runtime::driver::Driver;
+use crate::runtime::driver::upgrade::FITNESS;
+use crate::runtime::shared::Closing;
+use crate::runtime::wire::fitness::{Fitness, FitnessReport};
+use crate::runtime::wire::frame::HostFrame;
+
+/// The first pause between two handovers, and the first hold-down, in election timeouts.
+const PAUSE_TIMEOUTS: u32 = 4;
+const PAUSE_DOUBLINGS_MAX: u32 = 6;
+const HOLD_DOUBLINGS_MAX: u32 = 16;
+/// The pause between questions starts at one election timeout, and doubles this many times.
+const QUESTION_DOUBLINGS_MAX: u32 = 4;
+
+/// A reason not to lead.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Impairment {
+    FullDisk,
+    /// The replica votes, but gives no answer from its state.
+    NotServing,
+    Stuck,
+    Behind,
+    LowDisk,
+}
+
+impl Impairment {
+    fn fitness(self) -> Fitness {
+        if self == Self::LowDisk { Fitness::Limited } else { Fitness::Unfit }
+    }
+
+    fn cause(self) -> &'static str {
+        match self {
+            Self::FullDisk => "the disk is full",
+            Self::NotServing => "this replica's state cannot be served",
+            Self::Stuck => "a call of the state machine has not returned",
+            Self::Behind => "the state machine is behind the log",
+            Self::LowDisk => "the disk is low",
+        }
+    }
+}
+
+/// A pause that doubles each time.
+#[derive(Debug, Default)]
+struct Pause {
+    count: u32,
+    until: Time,
+}
+
+impl Pause {
+    fn begin(&mut self, first: Duration, doublings_max: u32, now: Time) {
+        let backoff = Backoff::with_doublings(first, doublings_max);
+        self.until = now.after(backoff.pause_after(self.count));
+        self.count = self.count.saturating_add(1);
+    }
+}
+
+/// A replica's own fitness, and what it knows of its peers'.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    pub(super) is_draining: bool,
+    /// Whether the replica announces the lowest priority because of its fitness.
+    pub(super) avoids_leading: bool,
+    impairment: Option<Impairment>,
+    /// The fitness under the current impairment, or under the last one until `hold_down` ends.
+    fitness: Fitness,
+    hold_down: Pause,
+    attempts: Pause,
+    questions: Pause,
+    /// Whether the replica led, and whether its disk was low, at the last check.
+    observed: Observed,
+    /// The committed slot at the last question.
+    asked_at_slot: Slot,
+    /// The slot that a successor must have applied: the committed one at the question before.
+    required_slot: Slot,
+    /// Reports from before this time answer an earlier question.
+    asked_at: Time,
+    /// Each peer's last report, with its arrival time.
+    reports: BTreeMap<ReplicaId, (FitnessReport, Time)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Observed {
+    leads: bool,
+    is_disk_low: bool,
+}
+
+impl Handover {
+    /// Forgets a peer that has restarted.
+    pub(super) fn forget(&mut self, peer: ReplicaId) {
+        self.reports.remove(&peer);
+    }
+
+    /// Returns the time at which even an idle replica must check itself again.
+    pub(super) fn due(&self) -> Option<Time> {
+        let is_held_down = self.fitness < fitness_with(self.impairment);
+        let question = self.needs_reports().then_some(self.questions.until);
+        question.into_iter().chain(is_held_down.then_some(self.hold_down.until)).min()
+    }
+
+    /// A stuck follower asks too, to find out whether the others progress.
+    fn needs_reports(&self) -> bool {
+        self.impairment.is_some_and(|cause| self.observed.leads || cause == Impairment::Stuck)
+    }
+
+    /// Returns the peers that have reported an applied slot above `slot`.
+    pub(super) fn peers_beyond(&self, slot: Slot) -> impl Iterator<Item = ReplicaId> {
+        self.reports.iter().filter(move |(_, (report, _))| report.applied > slot).map(|(id, _)| *id)
+    }
+
+    /// Returns the report that a peer has sent within `lifetime`.
+    pub(super) fn recent_report(
+        &self,
+        peer: ReplicaId,
+        lifetime: Duration,
+        now: Time,
+    ) -> Option<FitnessReport> {
+        let (report, at) = self.reports.get(&peer)?;
+        (now.since(*at) < lifetime).then_some(*report)
+    }
+
+    /// Returns a peer's fitness, if it has just reported that and keeps up with the log.
+    fn confirmed_fitness(&self, peer: ReplicaId) -> Option<Fitness> {
+        let (report, at) = self.reports.get(&peer)?;
+        (*at >= self.asked_at && report.applied >= self.required_slot).then_some(report.fitness)
+    }
+
+    /// Records the current impairment. One that ends still counts for a hold-down. Rule E14.
+    fn record(&mut self, impairment: Option<Impairment>, pause: Duration, now: Time) {
+        let earlier = fitness_with(core::mem::replace(&mut self.impairment, impairment));
+        let current = fitness_with(impairment);
+        let hold_down = &mut self.hold_down;
+
+        if current > earlier {
+            // A relapse within a hold-down restarts it, so that it grows only as time passes.
+            hold_down.count -= u32::from(now < hold_down.until);
+            hold_down.begin(pause, HOLD_DOUBLINGS_MAX, now);
+            self.attempts = Pause::default();
+        } else if current < earlier {
+            let backoff = Backoff::with_doublings(pause, HOLD_DOUBLINGS_MAX);
+            let doublings = hold_down.count.max(PAUSE_DOUBLINGS_MAX);
+            if hold_down.until.after(backoff.pause_after(doublings)) <= now {
+                *hold_down = Pause::default();
+            }
+        }
+        self.fitness = if now < hold_down.until { self.fitness.min(current) } else { current };
+    }
+}
+
+fn fitness_with(impairment: Option<Impairment>) -> Fitness {
+    impairment.map_or(Fitness::Fit, Impairment::fitness)
+}
+
+impl Driver {
+    fn impairment(&self, now: Time) -> Option<Impairment> {
+        let is_overdue = |since| now.since(since) > self.options.request_timeout;
+        if self.disk_space == DiskSpace::Full {
+            Some(Impairment::FullDisk)
+        } else if self.shared.refuses_requests() || self.is_repair_slow(now) {
+            Some(Impairment::NotServing)
+        } else if self.shared.call_started().is_some_and(is_overdue) {
+            Some(Impairment::Stuck)
+        } else if self.progress.is_behind() && self.shared.applied() < self.replica.committed() {
+            Some(Impairment::Behind)
+        } else {
+            self.shared.is_disk_low().then_some(Impairment::LowDisk)
+        }
+    }
+
+    /// Checks this replica's fitness, and hands leadership over if a voter's is better.
+    pub(super) fn check_fitness(&mut self, now: Time) {
+        let impairment = self.impairment(now);
+        let observed = Observed { leads: self.leads, is_disk_low: self.shared.is_disk_low() };
+        let earlier = core::mem::replace(&mut self.handover.observed, observed);
+        if earlier.is_disk_low != observed.is_disk_low
+            && let Some(link) = self.host_link()
+        {
+            link.note_low_disk(observed.is_disk_low);
+        }
+
+        let handover = &mut self.handover;
+        if earlier.leads != observed.leads || handover.impairment != impairment {
+            handover.questions = Pause::default();
+            handover.asked_at_slot = self.replica.committed();
+            handover.required_slot = handover.asked_at_slot;
+            handover.asked_at = now;
+        }
+        handover.record(impairment, self.config.election_timeout * PAUSE_TIMEOUTS, now);
+
+        // A leader keeps its priority, or E11 would choose a successor without asking it.
+        let avoids_leading = handover.fitness != Fitness::Fit && !self.leads;
+        if core::mem::replace(&mut handover.avoids_leading, avoids_leading) != avoids_leading {
+            self.update_priority();
+        }
+
+        if let Some(impairment) = impairment.filter(|_| self.leads) {
+            self.hand_over(impairment, now);
+        }
+        if self.handover.needs_reports() && self.handover.questions.until <= now {
+            self.ask_for_reports(now);
+        }
+    }
+
+    fn hand_over(&mut self, impairment: Impairment, now: Time) {
+        if now < self.handover.attempts.until || self.replica.transferring().is_some() {
+            return;
+        }
+
+        if let Some(to) = self.choose_successor(impairment)
+            && self.replica.transfer(to, now).is_ok()
+        {
+            tracing::warn!(
+                replica = self.id.number(),
+                %to,
+                "transferring leadership: {}",
+                impairment.cause()
+            );
+            let pause = self.config.election_timeout * PAUSE_TIMEOUTS;
+            self.handover.attempts.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+        }
+    }
+
+    /// Rule E13. Attempts rotate through equally good voters, because one may fail to take over.
+    fn choose_successor(&self, impairment: Impairment) -> Option<ReplicaId> {
+        let fitness_of = |id: &ReplicaId| self.handover.confirmed_fitness(*id);
+        let mut candidates = self.replica.transfer_candidates();
+        let best = candidates.iter().filter_map(fitness_of).max();
+        let own = if self.handover.is_draining { Fitness::Unfit } else { impairment.fitness() };
+
+        if best > Some(own) {
+            candidates.retain(|id| fitness_of(id) == best);
+        } else if own != Fitness::Unfit {
+            return None;
+        } else if impairment != Impairment::FullDisk {
+            // An earlier release makes no report. The others get one question to answer first.
+            let is_asked = self.handover.questions.count > 1;
+            let may_serve = |id| {
+                impairment != Impairment::NotServing
+                    || self.shared.is_incomplete()
+                    || self.repair.has_kept(id)
+            };
+            candidates.retain(|id| is_asked && self.releases.lacks(*id, FITNESS) && may_serve(*id));
+        }
+
+        let index = (self.handover.attempts.count as usize).checked_rem(candidates.len())?;
+        Some(candidates[index])
+    }
+
+    /// Returns the best target for a transfer that names none.
+    pub(super) fn best_successor(&self, now: Time) -> Option<ReplicaId> {
+        let lifetime = self.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
+        let reported = |id| {
+            let (report, at) = self.handover.reports.get(&id)?;
+            (now.since(*at) < lifetime).then_some(report.fitness)
+        };
+
+        let candidates = self.replica.transfer_candidates().into_iter();
+        candidates.min_by_key(|id| Reverse(reported(*id).unwrap_or_default()))
+    }
+
+    fn ask_for_reports(&mut self, now: Time) {
+        let handover = &mut self.handover;
+        let peers = self.replica.peers().to_vec();
+        handover.reports.retain(|id, _| peers.contains(id));
+        handover.asked_at = now;
+        handover.required_slot =
+            core::mem::replace(&mut handover.asked_at_slot, self.replica.committed());
+        handover.questions.begin(self.config.election_timeout, QUESTION_DOUBLINGS_MAX, now);
+
+        for peer in peers {
+            self.send_fitness(peer, true, now);
+        }
+    }
+
+    pub(super) fn send_fitness(&mut self, to: ReplicaId, asks: bool, now: Time) {
+        if !self.releases.knows(to, FITNESS) {
+            return;
+        }
+
+        let is_leaving = self.handover.is_draining || self.shared.closing() != Closing::No;
+        let current = match self.impairment(now) {
+            _ if is_leaving || self.shared.is_diverged() => Fitness::Unfit,
+            impairment => fitness_with(impairment),
+        };
+        let fitness = current.min(self.handover.fitness);
+        // Rule N15.
+        let is_intact = self.shared.is_intact() && !self.is_replacing_state();
+        let applied = if is_intact { self.shared.applied() } else { Slot::ZERO };
+        let report = FitnessReport { fitness, applied, asks };
+
+        // A lost question is repeated.
+        let _ = self.send_frame(
+            to,
+            Lane::Control,
+            &HostFrame::Fitness { origin: self.incarnation, report },
+        );
+    }
+
+    pub(super) fn on_fitness(
+        &mut self,
+        from: ReplicaId,
+        origin: Incarnation,
+        report: FitnessReport,
+        now: Time,
+    ) {
+        if self.incarnations.get(&from) != Some(&origin) {
+            return;
+        }
+
+        let earlier = self.handover.reports.insert(from, (report, now));
+        if report.is_stateless() || earlier.is_some_and(|(earlier, _)| earlier.is_stateless()) {
+            self.timer.published = None;
+        }
+        if report.asks {
+            self.send_fitness(from, false, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_down_doubles_with_each_relapse_and_starts_over_after_a_long_recovery() {
+        let mut handover = Handover::default();
+        let mut is_fit_after = |impairment, second| {
+            let now = Time::ZERO.after(Duration::from_secs(second));
+            handover.record(impairment, Duration::from_secs(2), now);
+            handover.fitness == Fitness::Fit
+        };
+
+        let hold_downs = [0, 20, 40, 500].map(|start| {
+            assert!(!is_fit_after(Some(Impairment::Stuck), start));
+            (0..20).find(|elapsed| is_fit_after(None, start + elapsed))
+        });
+        assert_eq!(hold_downs, [2, 4, 8, 2].map(Some));
+    }
+
+    #[test]
+    fn hold_down_applies_on_a_low_disk_and_does_not_grow_by_flapping() {
+        let mut handover = Handover::default();
+        let pause = Duration::from_secs(2);
+        for impairment in [Impairment::Stuck, Impairment::LowDisk].repeat(20) {
+            handover.record(Some(impairment), pause, Time::ZERO);
+            assert_eq!(handover.fitness, Fitness::Unfit);
+        }
+
+        handover.record(Some(Impairment::LowDisk), pause, Time::ZERO.after(pause));
+        assert_eq!(handover.fitness, Fitness::Limited);
+    }
+}

@@ -1,0 +1,73 @@
+//! Trims a group's log early, because the log is over its budget or the disk is short of space.
+//!
+//! The tail that the group would otherwise keep is given up. A snapshot is made only if trimming
+//! through the existing one was not enough.
+
+use paxos_core::ids::{Slot, Time};
+
+use crate::runtime::driver::Driver;
+
+/// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
+pub(super) const GRACE_TIMEOUTS: u32 = 2;
+
+/// A trim that the journal asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingTrim {
+    pub(super) through: Slot,
+    /// The time after which lagging peers no longer delay it.
+    grace_until: Time,
+}
+
+impl Driver {
+    /// Handles the journal's request to trim. The journal repeats it while the group pins the log.
+    pub(super) fn on_trim_wanted(&mut self, excess_bytes: u64, now: Time) {
+        let snapshots = &mut self.snapshots;
+        if snapshots.jobs_tx.is_none() || snapshots.pending_trim.is_some() {
+            return;
+        }
+
+        let held = snapshots.newest_held(self.intake.reported);
+        let through = held.filter(|held| *held > snapshots.trimmed);
+        let through = through.unwrap_or_else(|| self.replica.committed());
+        let through = self.spare_peers(through, excess_bytes, now);
+        let grace_until = now.after(self.config.election_timeout * GRACE_TIMEOUTS);
+        self.snapshots.pending_trim = Some(PendingTrim { through, grace_until });
+    }
+
+    /// Makes the snapshot that the pending trim needs, and then trims.
+    pub(super) fn advance_pending_trim(&mut self, now: Time) {
+        let snapshots = &mut self.snapshots;
+        let Some(PendingTrim { through, grace_until }) = snapshots.pending_trim else { return };
+        snapshots.senders.forget_silent(now);
+
+        // A peer that downloads a snapshot needs the slots after it, or it would never catch up.
+        let pinned = match &snapshots.on_disk {
+            Some(on_disk) => on_disk.pinned(snapshots.trimmed),
+            None => snapshots.senders.lowest().map(|_| Slot::ZERO),
+        };
+        let through = pinned.map_or(through, |pinned| pinned.min(through));
+
+        if through <= snapshots.trimmed {
+            snapshots.pending_trim = None;
+        } else if snapshots.newest_held(self.intake.reported) >= Some(through) {
+            let is_needed = self.replica.peer_prefixes().any(|(_, prefix)| prefix < through);
+            if is_needed && now < grace_until {
+                return;
+            }
+            snapshots.pending_trim = None;
+            if let Err(error) = self.trim_on_request(Some(through)) {
+                tracing::warn!(replica = self.id.number(), %through, %error, "cannot trim the log");
+            }
+        } else if !snapshots.routine_maker().retry.is_due_if_urgent(now) {
+            snapshots.pending_trim = None;
+        } else if snapshots.on_disk.is_none()
+            && snapshots.maker.since.is_none()
+            && self.intake.reported >= through
+            && snapshots.newest().is_none_or(|newest| newest.slot < through)
+            && self.has_snapshot_turn(now)
+            && self.snapshots.may_make(now)
+        {
+            self.begin_snapshot(now);
+        }
+    }
+}

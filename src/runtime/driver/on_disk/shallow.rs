@@ -1,0 +1,118 @@
+//! Makes shallow snapshots: takes the head, waits for the state machine's sync, and stores the head.
+
+use paxos_core::ids::{Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::trace::Event;
+
+use crate::runtime::driver::Driver;
+use crate::runtime::mailbox::permits::Permit;
+use crate::runtime::mailbox::{ApplyMsg, SnapshotJob};
+use crate::runtime::snapshot::image::Head;
+use crate::runtime::snapshot::status::SnapshotInfo;
+use crate::types::error::MakeSnapshotError;
+
+impl Driver {
+    /// Begins a shallow snapshot if one was requested or is due.
+    pub(in crate::runtime::driver) fn sync_if_due(&mut self, now: Time) {
+        // Rule H20.
+        if self.is_replacing_state() || self.shared.replay_objection().is_some() {
+            return;
+        }
+
+        let is_due = self.is_sync_due(now);
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+        let maker = &mut on_disk.maker;
+        let is_requested = !maker.next.is_empty() && self.intake.reported >= maker.next_includes;
+        if maker.since.is_some() || !(is_requested || is_due) {
+            return;
+        }
+
+        if on_disk.permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
+            if is_requested {
+                maker.requests = core::mem::take(&mut maker.next);
+            }
+            maker.since = Some(now);
+            self.apply_tx.send(ApplyMsg::Sync);
+        }
+    }
+
+    fn is_sync_due(&self, now: Time) -> bool {
+        let snapshots = &self.snapshots;
+        let Some(on_disk) = &snapshots.on_disk else { return false };
+        let applied = self.intake.reported;
+        let synced = snapshots.shallow.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+        if applied <= synced || on_disk.uses_image(applied) || !on_disk.maker.retry.is_due(now) {
+            return false;
+        }
+
+        // A full image can be deleted only after a shallow snapshot has replaced it.
+        let held = snapshots.newest_held(applied).unwrap_or_default();
+        let trim = snapshots.pending_trim.map_or(Slot::ZERO, |trim| trim.through);
+        let is_needed = |slot: Slot| synced < slot && slot <= applied;
+        let age = now.since(on_disk.maker.last_at);
+
+        [held, trim, snapshots.lost_slot].into_iter().any(is_needed)
+            || snapshots.log.above(synced) >= self.options.snapshot_log_bytes
+            || applied.distance_from(synced) >= self.options.snapshot_slots
+            || self.options.snapshot_interval.is_some_and(|interval| age >= interval)
+    }
+
+    /// Describes the snapshot now, while the memberships and the history digest of its slot are
+    /// still known.
+    pub(in crate::runtime::driver) fn on_sync_began(&mut self, head: &Head, state_bytes: u64) {
+        let Some(meta) = self.describe_snapshot(head) else { return };
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+
+        let (meta, head) = head.to_shallow(meta);
+        on_disk.state_bytes = state_bytes;
+        on_disk.syncing = Some((meta.clone(), head));
+
+        let building = on_disk.building.iter().map(|building| &building.meta);
+        building.chain(&self.snapshots.shallow).for_each(|meta| self.history.keep_checkpoint(meta));
+        self.checkpoint_own(&meta);
+    }
+
+    /// Stores the head, now that the state is durable through its slot. Rule N9.
+    pub(in crate::runtime::driver) fn on_synced(&mut self, now: Time) {
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+        let Some((meta, head)) = on_disk.syncing.take() else {
+            let reason = "the membership after the applied slot is not known yet";
+            return self.on_shallow_saved(Err(reason.to_owned()), now);
+        };
+
+        if !on_disk.uses_image(meta.slot) {
+            return self.submit_snapshot_job(SnapshotJob::SaveShallow(meta, head));
+        }
+
+        // A store keeps one snapshot per slot, and the full image serves both purposes.
+        let maker = &mut on_disk.maker;
+        match self.snapshots.known.iter().find(|full| full.slot == meta.slot) {
+            Some(full) => maker.answer(&Ok(SnapshotInfo::of(full))),
+            None => self.snapshots.maker.requests.append(&mut maker.requests),
+        }
+        maker.since = None;
+    }
+
+    pub(in crate::runtime::driver) fn on_shallow_saved(
+        &mut self,
+        saved: Result<SnapshotMeta, String>,
+        now: Time,
+    ) {
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+        let result = saved.as_ref().map(SnapshotInfo::of_shallow);
+        let result = result.map_err(|error| MakeSnapshotError::Failed(error.clone()));
+        on_disk.permit.iter_mut().for_each(Permit::release);
+        on_disk.maker.finish(&result, self.id, &self.shared.meters, now);
+        self.report_snapshot(&result);
+
+        if let Ok(meta) = saved {
+            self.replica.handle_snapshot(&meta);
+            self.trace(now, || Event::SnapshotKept { slot: meta.slot });
+            // Rule N11: only full images are listed for peers and backups.
+            self.snapshots.known.retain(|full| full.slot != meta.slot);
+            self.snapshots.shallow = Some(meta);
+            self.trim_and_prune(now);
+        }
+        self.snapshots.routine_maker_mut().answer(&result);
+    }
+}

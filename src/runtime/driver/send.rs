@@ -1,0 +1,158 @@
+//! Sends frames, and turns full transport lanes into backpressure.
+//!
+//! # Invariants
+//!
+//! - A leader proposes only while the log lanes to an accept quorum have room. A slower peer's
+//!   frames wait in the backlog, which the core's flow control limits (protocol.md, F1).
+//! - A follower forwards only while the log lane to the leader has room.
+
+use core::time::Duration;
+use std::borrow::Cow;
+
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::message::{Body, Message};
+use paxos_core::output::{Recipients, Role};
+use paxos_core::port::{Frame, Sent};
+use paxos_core::trace::{Delivery, Event};
+
+use crate::runtime::driver::{Driver, packet};
+use crate::runtime::shared::Closing;
+use crate::runtime::wire::backlog::Outgoing;
+use crate::runtime::wire::router;
+
+impl Driver {
+    /// Sends one of the replica's messages.
+    pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
+        match to {
+            Recipients::One(peer) => {
+                if matches!(message.body, Body::Fetch(_)) {
+                    self.prepare_to_learn_from(peer);
+                }
+                self.send_one(peer, message, now);
+            }
+            Recipients::AllPeers
+                if self.hosted.is_some() && matches!(message.body, Body::Heartbeat(_)) =>
+            {
+                self.send_hosted_heartbeat(message, now);
+            }
+            Recipients::AllPeers if self.commit_delay.holds(message, now) => {}
+            Recipients::AllPeers => self.broadcast(message, now),
+        }
+    }
+
+    /// Implements [`crate::Builder::commit_delay`].
+    pub(crate) fn set_commit_delay(&mut self, limit: Duration) {
+        self.commit_delay.limit = limit;
+    }
+
+    /// Sends the delayed `Commit` if no `Accept` has replaced it in time, or the node is closing.
+    pub(super) fn flush_commit(&mut self, now: Time) {
+        if let Some(due) = self.commit_delay.due()
+            && (due <= now || self.shared.closing() != Closing::No)
+            && self.stop.is_none()
+            && let Some(message) = self.commit_delay.take()
+            // Rule P7: a replica sends nothing for a ballot that it has given up.
+            && matches!(message.body, Body::Commit(commit) if self.leads_at(commit.ballot))
+        {
+            self.broadcast(&message, now);
+        }
+    }
+
+    fn leads_at(&self, ballot: Ballot) -> bool {
+        self.replica.role() == Role::Leader && self.replica.leader() == Some(ballot)
+    }
+
+    pub(super) fn send_one(&mut self, to: ReplicaId, message: &Message, now: Time) {
+        self.send_to(to, Cow::Owned(router::frame(message)), message, now);
+    }
+
+    fn broadcast(&mut self, message: &Message, now: Time) {
+        let frame = router::frame(message);
+        let Some(last) = self.replica.peers().len().checked_sub(1) else { return };
+        for index in 0..last {
+            self.send_to(self.replica.peers()[index], Cow::Borrowed(&frame), message, now);
+        }
+        self.send_to(self.replica.peers()[last], Cow::Owned(frame), message, now);
+    }
+
+    fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
+        let last_slot = if let Body::Accept(accept) = &message.body {
+            Some(accept.first.plus(accept.values.len() as u64).previous())
+        } else {
+            None
+        };
+        let delivery = match self.send_frame_to(to, Outgoing { frame, last_slot }) {
+            Sent::Queued => Delivery::Sent,
+            Sent::Down => Delivery::Cut,
+            Sent::Full | Sent::TooLarge => Delivery::Full,
+        };
+        self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
+    }
+
+    /// Sends one of the node's own frames.
+    pub(super) fn send_host(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        self.send_frame_to(to, Outgoing { frame: Cow::Owned(frame), last_slot: None })
+    }
+
+    fn send_frame_to(&mut self, to: ReplicaId, outgoing: Outgoing<'_>) -> Sent {
+        self.backlog.send(&mut *self.transport, to, outgoing, &self.shared.meters)
+    }
+
+    /// Sends the held frames whose lanes may have room again.
+    pub(super) fn flush_backlog(&mut self, now: Time) {
+        if !self.backlog.is_empty() && self.replica.role() != Role::Leader {
+            // They would delay this node's forwarded commands and promises.
+            self.backlog.discard_accepts(|_, _| true);
+        }
+
+        if self.needs_slow_peer(now) {
+            self.discard_committed_accepts();
+        }
+
+        if self.stop.is_none() {
+            self.backlog.flush(&mut *self.transport, &self.shared.meters, now);
+        }
+    }
+
+    /// Returns whether a peer has fallen silent, so that a quorum needs one whose lane is full.
+    fn needs_slow_peer(&self, now: Time) -> bool {
+        let is_silent = |id| self.heartbeats.is_silent(id, self.config.election_timeout, now);
+        !self.backlog.is_empty()
+            && self.incarnations.keys().copied().any(is_silent)
+            && !self.is_quorum_with(|id| self.has_room(id) && !is_silent(id))
+    }
+
+    /// Lets a slow peer vote on the open slots first. It can fetch the committed ones later.
+    pub(super) fn discard_committed_accepts(&mut self) {
+        let committed = self.replica.committed();
+        self.backlog.discard_accepts(|_, last_slot| last_slot <= committed);
+    }
+
+    /// Notes what a peer's message says about the frames that it still needs.
+    pub(super) fn note_peer_needs(&mut self, from: ReplicaId, message: &Message, now: Time) {
+        if let Body::Heartbeat(heartbeat) = &message.body {
+            self.backlog.on_committed(from, heartbeat.committed);
+        } else if let Body::Fetch(fetch) = &message.body {
+            self.backlog.on_committed(from, fetch.from.previous());
+        } else if let Body::Survey(_) = message.body {
+            self.commit_delay.on_peer_request(now);
+        }
+    }
+
+    /// Returns whether a new proposal would wait for a full lane before it could be chosen.
+    pub(super) fn is_quorum_blocked(&self) -> bool {
+        !self.backlog.is_empty() && !self.is_quorum_with(|id| self.has_room(id))
+    }
+
+    fn has_room(&self, peer: ReplicaId) -> bool {
+        self.incarnations.contains_key(&peer) && !self.backlog.is_blocked(peer)
+    }
+
+    /// Returns whether this node and the selected peers are an accept quorum.
+    pub(super) fn is_quorum_with(&self, is_selected: impl Fn(ReplicaId) -> bool) -> bool {
+        let membership = self.replica.membership();
+        let voters = membership.voters_where(|id| id == self.id || is_selected(id));
+        membership.quorums().is_accept_quorum(voters)
+    }
+}

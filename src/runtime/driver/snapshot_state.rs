@@ -1,0 +1,756 @@
+//! The driver's snapshot state, and the policy for making snapshots and trimming the log (the
+//! Low-Water Mark pattern). See protocol.md §14.
+//!
+//! # Invariants
+//!
+//! - Only slots that a durable snapshot includes are trimmed.
+//! - Snapshots reach the state machine through the apply queue, in order with values.
+//! - The driver never reads or writes an image.
+//! - Older snapshots, and the log after them, stay until the state machine includes a newer one.
+
+use core::time::Duration;
+use std::sync::atomic::Ordering;
+
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+
+use crate::runtime::driver::log_budget::PendingTrim;
+use crate::runtime::driver::on_disk::{Download, Incoming, OnDisk, Views};
+use crate::runtime::mailbox::permits::Permit;
+use crate::runtime::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
+use crate::runtime::shared::Shared;
+use crate::runtime::snapshot::downloads::DownloadShare;
+use crate::runtime::snapshot::frame::{CHUNK_HEAD_LEN, Name};
+use crate::runtime::snapshot::log_bytes::LogBytes;
+use crate::runtime::snapshot::mark::Mark;
+use crate::runtime::snapshot::rate_limit::SharedRate;
+use crate::runtime::snapshot::receive::Receiver;
+use crate::runtime::snapshot::retry::Retry;
+use crate::runtime::snapshot::send::Senders;
+use crate::runtime::snapshot::status::{SnapshotInfo, SnapshotStatus};
+use crate::types::error::MakeSnapshotError;
+use crate::types::metrics::Meters;
+use crate::types::options::NodeOptions;
+
+/// Initial backoff for automatic snapshots after a failure. It doubles with each further failure.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A second unreadable snapshot within this time is replaced only after a backoff.
+const DAMAGE_MEMORY: Duration = Duration::from_secs(600);
+/// Minimum number of chunks per timeout, however low the rate limit. Otherwise a slow peer would
+/// look dead, and chunks in flight would be requested again. The rate drops to a quarter while the
+/// state machine has slots to apply.
+const CHUNKS_PER_TIMEOUT: u128 = 8;
+
+/// The state of making a snapshot.
+#[derive(Debug)]
+pub(super) struct Maker {
+    /// The start time of the snapshot in progress.
+    pub(super) since: Option<Time>,
+    /// Requests that the snapshot in progress will answer.
+    pub(super) requests: Vec<SnapshotRequest>,
+    /// Requests for the next snapshot, since the current one may lack writes that their callers
+    /// saw.
+    pub(super) next: Vec<SnapshotRequest>,
+    /// The slot that must be applied before the next requested snapshot starts.
+    pub(super) next_includes: Slot,
+    /// The time when the last snapshot finished or the node started.
+    pub(super) last_at: Time,
+    pub(super) retry: Retry,
+    pub(super) took: Duration,
+    pub(super) failed: Option<String>,
+    pub(super) made: u64,
+}
+
+impl Maker {
+    pub(super) fn new(now: Time) -> Self {
+        Self {
+            since: None,
+            requests: Vec::new(),
+            next: Vec::new(),
+            next_includes: Slot::ZERO,
+            last_at: now,
+            retry: Retry::new(RETRY_AFTER),
+            took: Duration::ZERO,
+            failed: None,
+            made: 0,
+        }
+    }
+
+    /// Records, counts and logs the outcome of the snapshot in progress.
+    pub(super) fn finish(
+        &mut self,
+        result: &Result<SnapshotInfo, MakeSnapshotError>,
+        replica: ReplicaId,
+        meters: &Meters,
+        now: Time,
+    ) {
+        let replica = replica.number();
+        let took = now.since(self.since.take().unwrap_or(now));
+        self.failed = result.as_ref().err().map(ToString::to_string);
+        let SnapshotInfo { slot, bytes, is_shallow, .. } = match result {
+            Ok(info) => *info,
+            Err(error) => {
+                let again_in = self.retry.failed(now);
+                return tracing::warn!(replica, %error, ?again_in, "cannot make a snapshot");
+            }
+        };
+
+        self.took = took;
+        self.last_at = now;
+        self.made += 1;
+        self.retry.succeeded();
+
+        meters.snapshots_made.add(1);
+        if is_shallow {
+            meters.shallow_snapshots_made.add(1);
+            tracing::debug!(replica, slot = slot.number(), bytes, ?took, "made a shallow snapshot");
+        } else {
+            meters.full_images_made.add(1);
+            tracing::info!(replica, slot = slot.number(), bytes, ?took, "made a snapshot");
+        }
+    }
+
+    /// Answers the requests for the snapshot that has ended.
+    pub(super) fn answer(&mut self, result: &Result<SnapshotInfo, MakeSnapshotError>) {
+        for request in self.requests.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = request.send(result.clone());
+        }
+    }
+}
+
+/// Returns the chunk size for a rate limit that `shares` peers share.
+fn paced_chunk_bytes(
+    chunk_bytes: usize,
+    bytes_per_second: u64,
+    shares: usize,
+    timeout: Duration,
+) -> usize {
+    let bytes_per_timeout =
+        u128::from(bytes_per_second).saturating_mul(timeout.as_nanos()) / 1_000_000_000;
+    let share = bytes_per_timeout / CHUNKS_PER_TIMEOUT / shares.max(1) as u128;
+    usize::try_from(share).unwrap_or(usize::MAX).clamp(1, chunk_bytes)
+}
+
+pub(super) struct Snapshots {
+    /// The snapshot thread's queue; `None` if snapshots are not supported.
+    pub(super) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
+    /// Durable full images, oldest first.
+    pub(super) known: Vec<SnapshotMeta>,
+    /// The newest durable shallow snapshot.
+    pub(super) shallow: Option<SnapshotMeta>,
+    /// Present if the node makes shallow snapshots.
+    pub(super) on_disk: Option<Box<OnDisk>>,
+    /// The state machine's own applied slot at startup. It has no image of an earlier slot.
+    pub(super) included: Slot,
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only recovery uses it"))]
+    pub(super) self_applied: Slot,
+    /// Snapshots that could not be restored at startup.
+    pub(super) unrestorable: Vec<Name>,
+    /// Snapshots that could not be read since, and that the store still lists.
+    pub(super) damaged: Vec<Name>,
+    /// When a snapshot was last found to be unreadable.
+    damaged_at: Option<Time>,
+    /// Makes the full images.
+    pub(super) maker: Maker,
+    pub(super) senders: Senders,
+    pub(super) receiver: Receiver,
+    pub(super) download: Download,
+    /// The streamed copies to and from this node.
+    pub(super) incoming: Incoming,
+    pub(super) views: Views,
+    pub(super) log: LogBytes,
+    pub(super) trimmed: Slot,
+    /// The last applied slot that the log lost to damage.
+    pub(super) lost_slot: Slot,
+    /// The applied slot when the transfer of a peer's snapshot began.
+    pub(super) applied_at_receive_start: Option<Slot>,
+    /// The time of the last check for slots to trim and snapshots to remove.
+    pub(super) checked_at: Time,
+    /// The trim that the host asked for, until it is done.
+    pub(super) pending_trim: Option<PendingTrim>,
+    /// The host's limits on snapshots in progress. A plain node has none.
+    pub(super) make_permit: Option<Permit>,
+    pub(super) receive_permit: Option<Permit>,
+    /// The peer and slot of the replica's latest request for a snapshot, while it lacks a permit.
+    pub(super) deferred: Option<(ReplicaId, Slot)>,
+}
+
+impl Snapshots {
+    pub(super) fn new(
+        init: SnapshotInit,
+        options: &NodeOptions,
+        timeout: Duration,
+        now: Time,
+    ) -> Self {
+        let frame_bytes_max = init.frame_bytes_max;
+        let chunk_bytes_max = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
+        let chunk_bytes = options.snapshot_chunk_bytes.min(chunk_bytes_max);
+        let rate = |shared: &Option<SharedRate>, own: u64| {
+            shared.as_ref().map_or(own, |shared| shared.bytes_per_second().min(own))
+        };
+        let receive_rate = rate(&init.receive_rate, options.snapshot_receive_bytes_per_second);
+        let mut receiver = Receiver::new(
+            paced_chunk_bytes(chunk_bytes, receive_rate, 1, timeout),
+            receive_rate,
+            timeout,
+        );
+        if let Some(unfinished) = &init.unfinished {
+            receiver.holds(unfinished);
+        }
+
+        receiver.share_rate(init.receive_rate);
+        let send_rate = rate(&init.send_rate, options.snapshot_send_bytes_per_second);
+        let peers = options.snapshot_senders_max;
+        let mut senders = Senders::new(
+            peers,
+            paced_chunk_bytes(chunk_bytes, send_rate, peers, timeout),
+            send_rate,
+            timeout,
+        );
+
+        senders.share_rate(init.send_rate);
+        let patience = timeout.max(init.fetch_timeout);
+        let on_disk = |bytes| Box::new(OnDisk::new(bytes, init.sync_permit, patience, now));
+        Self {
+            jobs_tx: init.jobs_tx,
+            known: init.known,
+            shallow: init.shallow,
+            on_disk: init.state_bytes.map(on_disk),
+            included: init.included,
+            self_applied: init.self_applied,
+            unrestorable: init.unrestorable,
+            damaged: Vec::new(),
+            damaged_at: None,
+            maker: Maker::new(now),
+            senders,
+            receiver,
+            download: Download { share: init.download_share, ..Download::default() },
+            incoming: Incoming::new(init.streams && init.mark.is_some()),
+            views: Views::new(init.streams, patience),
+            log: LogBytes::recalled(&init.weights),
+            trimmed: init.trimmed,
+            lost_slot: init.lost_slot,
+            applied_at_receive_start: None,
+            checked_at: now,
+            pending_trim: None,
+            make_permit: init.make_permit,
+            receive_permit: init.receive_permit,
+            deferred: None,
+        }
+    }
+
+    /// Returns whether the host lets this group make a snapshot now. If not, the group is woken
+    /// when it should ask again.
+    pub(super) fn may_make(&mut self, now: Time) -> bool {
+        self.make_permit.as_mut().is_none_or(|permit| permit.acquire(now))
+    }
+
+    /// Asks `from` for a snapshot, as soon as the host lets this group receive one.
+    pub(super) fn fetch(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if !self.may_ask(now) {
+            // The replica asks again.
+            return;
+        }
+
+        if self.receive_permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
+            self.deferred = None;
+            self.receiver.wanted(from, above, now);
+        } else {
+            self.deferred = Some((from, above));
+        }
+    }
+
+    /// Gives up the permits, and the places in line, that this step had no use for.
+    pub(super) fn settle_permits(&mut self, now: Time) {
+        self.settle_download(now);
+        if let Some(permit) = &mut self.make_permit {
+            permit.settle(self.maker.since.is_some());
+        }
+        if let Some(on_disk) = &mut self.on_disk
+            && let Some(permit) = &mut on_disk.permit
+        {
+            permit.settle(on_disk.maker.since.is_some());
+        }
+        if let Some(permit) = &mut self.receive_permit {
+            permit.settle(self.receiver.is_active(now));
+        }
+    }
+
+    /// Returns the maker of the snapshots that let the log be trimmed.
+    pub(super) fn routine_maker(&self) -> &Maker {
+        self.on_disk.as_ref().map_or(&self.maker, |on_disk| &on_disk.maker)
+    }
+
+    pub(super) fn routine_maker_mut(&mut self) -> &mut Maker {
+        self.on_disk.as_mut().map_or(&mut self.maker, |on_disk| &mut on_disk.maker)
+    }
+
+    /// Returns the newest snapshot, full or shallow.
+    pub(super) fn last(&self) -> Option<SnapshotInfo> {
+        let shallow = self.shallow.iter().map(SnapshotInfo::of_shallow);
+        shallow.chain(self.newest().map(SnapshotInfo::of)).max_by_key(|info| info.slot)
+    }
+
+    /// Returns the newest full image.
+    pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
+        self.known.last()
+    }
+
+    /// Returns the newest snapshot that the state machine includes. A peer's snapshot that was not
+    /// restored must not displace the one that the node depends on.
+    pub(super) fn newest_held(&self, applied: Slot) -> Option<Slot> {
+        self.held(applied).map(|meta| meta.slot)
+    }
+
+    fn held(&self, applied: Slot) -> Option<&SnapshotMeta> {
+        let snapshots = self.known.iter().chain(&self.shallow);
+        snapshots.filter(|meta| meta.slot <= applied).max_by_key(|meta| meta.slot)
+    }
+
+    /// Returns whether the snapshot is not known to be unrestorable.
+    pub(super) fn is_restorable(&self, meta: &SnapshotMeta) -> bool {
+        !self.unrestorable.contains(&Name::of(meta))
+    }
+
+    /// Replaces the list of snapshots with the store's.
+    pub(super) fn replace_known(&mut self, mut stored: Vec<SnapshotMeta>) {
+        self.damaged.retain(|name| stored.iter().any(|meta| Name::of(meta) == *name));
+        stored.retain(|meta| self.is_restorable(meta) && !self.damaged.contains(&Name::of(meta)));
+        // Keep a snapshot that finished after the store made its list.
+        let newest = core::mem::replace(&mut self.known, stored).pop();
+        if let Some(meta) = newest.filter(|_| self.on_disk.is_none()) {
+            self.insert_known(meta);
+        }
+    }
+
+    /// Stops offering an unreadable snapshot, and schedules a replacement: at once, because a peer
+    /// is waiting for it, unless the disk keeps damaging snapshots.
+    pub(super) fn mark_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
+        self.known.retain(|known| known != meta);
+        self.damaged.push(Name::of(meta));
+        self.lost_slot = self.lost_slot.max(meta.slot);
+        if self.damaged_at.replace(now).is_some_and(|last| now.since(last) < DAMAGE_MEMORY) {
+            self.maker.retry.failed(now);
+        }
+    }
+
+    /// Records a durable snapshot.
+    pub(super) fn insert_known(&mut self, meta: SnapshotMeta) {
+        let name = Name::of(&meta);
+        self.damaged.retain(|damaged| *damaged != name);
+        self.shallow.take_if(|shallow| shallow.slot == meta.slot);
+
+        let index = self.known.partition_point(|known| known.slot < meta.slot);
+        match self.known.get_mut(index) {
+            // The store keeps the later of two snapshots of one slot.
+            Some(known) if known.slot == meta.slot => *known = meta,
+            Some(_) | None => self.known.insert(index, meta),
+        }
+    }
+
+    /// Cancels transfers with a peer that disconnected or restarted.
+    pub(super) fn on_down(&mut self, peer: ReplicaId) {
+        self.senders.on_down(peer);
+        self.receiver.on_down(peer);
+    }
+
+    /// Counts the bytes of a value delivered to the apply task.
+    pub(super) fn count_delivered(&mut self, slot: Slot, bytes: usize) {
+        self.log.add(slot, bytes);
+    }
+
+    /// Returns whether an automatic snapshot is due.
+    ///
+    /// While a newer one is being received, none is due unless the log has grown enough since then.
+    /// While a peer is reading one, only the log's size in bytes triggers another.
+    pub(super) fn is_due(&mut self, applied: Slot, options: &NodeOptions, now: Time) -> bool {
+        let newest = self.newest();
+        let slot = newest.map_or(Slot::ZERO, |meta| meta.slot);
+        // Never write more snapshot bytes than log bytes.
+        let bytes = options.snapshot_log_bytes.max(newest.map_or(0, |meta| meta.bytes));
+        if applied <= slot || applied < self.included || !self.maker.retry.is_due(now) {
+            return false;
+        }
+
+        let is_sending = self.senders.lowest().is_some();
+        let has_grown_since = |log: &LogBytes, slot: Slot| {
+            let has_enough_slots =
+                !is_sending && applied.distance_from(slot) >= options.snapshot_slots;
+            log.above(slot) >= bytes || has_enough_slots
+        };
+        if self.receiver.status().is_some() {
+            let since = *self.applied_at_receive_start.get_or_insert(applied);
+            return has_grown_since(&self.log, since);
+        }
+
+        self.applied_at_receive_start = None;
+        slot < self.lost_slot
+            || has_grown_since(&self.log, slot)
+            || options
+                .snapshot_interval
+                .is_some_and(|interval| !is_sending && now.since(self.maker.last_at) >= interval)
+    }
+
+    /// Returns the last slot that may be trimmed. `lowest_peer_prefix` is the lowest committed slot
+    /// of a connected peer.
+    ///
+    /// The tail and the slots that peers need are kept, up to the reserve. For peers the reserve
+    /// rises to the snapshot's size; otherwise each slow transfer would be followed by another.
+    pub(super) fn trimmable(
+        &self,
+        applied: Slot,
+        lowest_peer_prefix: Option<Slot>,
+        options: &NodeOptions,
+    ) -> Slot {
+        let Some(newest) = self.held(applied) else { return Slot::ZERO };
+        let reserve = options.trim_reserve_bytes;
+        let tail = Slot::new(applied.number().saturating_sub(options.trim_tail_slots));
+        let tail = tail.max(self.log.within(reserve));
+        let needed = |prefix: Slot| prefix.max(self.log.within(reserve.max(newest.bytes)));
+        lowest_peer_prefix
+            .map(needed)
+            .map_or(tail, |lowest_peer_prefix| lowest_peer_prefix.min(tail))
+            .min(newest.slot)
+    }
+
+    /// Returns the snapshots in the store, oldest first.
+    pub(super) fn known(&self) -> &[SnapshotMeta] {
+        &self.known
+    }
+
+    pub(super) fn status(&self) -> SnapshotStatus {
+        let mut sending = self.senders.status();
+        for copy in &mut sending {
+            if let Some(view) = self.views.meta_for(copy.to) {
+                copy.bytes = view.bytes.max(copy.sent_bytes);
+            }
+        }
+
+        let routine = self.routine_maker();
+        SnapshotStatus {
+            supported: self.jobs_tx.is_some(),
+            last: self.last(),
+            last_duration: routine.took,
+            making: routine.since.or(self.maker.since).is_some(),
+            failed: routine.failed.as_ref().or(self.maker.failed.as_ref()).cloned(),
+            full_made: self.maker.made,
+            shallow_made: self.on_disk.as_ref().map_or(0, |on_disk| on_disk.maker.made),
+            sending,
+            receiving: self.receiver.status(),
+        }
+    }
+}
+
+/// The snapshot state found at startup.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotInit {
+    pub(crate) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
+    /// Restorable full images, oldest first.
+    pub(crate) known: Vec<SnapshotMeta>,
+    /// The shallow snapshot that the node starts from.
+    pub(crate) shallow: Option<SnapshotMeta>,
+    /// The state machine's estimate of its size, if both it and the store support shallow snapshots.
+    pub(crate) state_bytes: Option<u64>,
+    /// Whether it also streams its copies.
+    pub(crate) streams: bool,
+    pub(crate) mark: Option<Mark>,
+    /// The state machine's own applied slot.
+    pub(crate) included: Slot,
+    /// The same, or zero if the state may have come from another replica instead of this log.
+    pub(crate) self_applied: Slot,
+    /// Stored snapshots that could not be restored.
+    pub(crate) unrestorable: Vec<Name>,
+    pub(crate) unfinished: Option<SnapshotMeta>,
+    /// Cumulative log bytes by slot, for the slots that will not be replayed.
+    pub(crate) weights: Vec<(Slot, u64)>,
+    pub(crate) trimmed: Slot,
+    /// The last applied slot that the log lost to damage.
+    pub(crate) lost_slot: Slot,
+    pub(crate) frame_bytes_max: usize,
+    /// The interval at which a replica repeats its request for a snapshot.
+    pub(crate) fetch_timeout: Duration,
+    pub(crate) checkpoints: crate::runtime::history::Checkpoints,
+    /// The rate limits that all groups of a host share.
+    pub(crate) send_rate: Option<SharedRate>,
+    pub(crate) receive_rate: Option<SharedRate>,
+    /// The group's handles to the host's limits on snapshots in progress.
+    pub(crate) make_permit: Option<Permit>,
+    pub(crate) download_share: DownloadShare,
+    pub(crate) sync_permit: Option<Permit>,
+    pub(crate) receive_permit: Option<Permit>,
+}
+
+impl SnapshotInit {
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.found.is_some())
+    }
+
+    /// Call it before the apply task is built, which would trust the machine's own applied slot.
+    pub(crate) fn publish_mark(&self, shared: &Shared) {
+        shared
+            .has_state_dir
+            .store(self.mark.is_some() && self.state_bytes.is_some(), Ordering::Relaxed);
+        if self.is_incomplete() {
+            shared.included.get_or_init(|| Slot::ZERO);
+            shared.set_incomplete(true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+    use crate::runtime::snapshot::tests::meta;
+    use crate::runtime::snapshot::{frame, receive};
+
+    fn at(seconds: u64) -> Time {
+        Time::from_nanos(seconds * 1_000_000_000)
+    }
+
+    /// Trimming keeps the tail and the slots that peers need, up to the reserve, and everything
+    /// above the newest snapshot (p24 in tests/docs/coverage.toml).
+    #[test]
+    fn p24_trim_keeps_tail_and_slots_peers_need_up_to_reserve() {
+        let options = NodeOptions {
+            trim_tail_slots: 10,
+            trim_reserve_bytes: 50 << 20,
+            ..NodeOptions::default()
+        };
+
+        let timeout = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
+        for slot in 1..=100 {
+            snapshots.count_delivered(Slot::new(slot), 1 << 20);
+        }
+
+        let trimmable = |snapshots: &Snapshots, applied, lowest_peer_prefix: Option<u64>| {
+            snapshots
+                .trimmable(Slot::new(applied), lowest_peer_prefix.map(Slot::new), &options)
+                .number()
+        };
+        assert_eq!(trimmable(&snapshots, 100, None), 0, "no snapshot includes it");
+
+        snapshots.insert_known(meta(95, 10));
+        assert_eq!(trimmable(&snapshots, 100, None), 90, "the tail stays");
+        assert_eq!(trimmable(&snapshots, 100, Some(70)), 70, "a peer lacks the rest");
+        assert_eq!(trimmable(&snapshots, 100, Some(20)), 50, "a peer lacks more than the reserve");
+        assert_eq!(trimmable(&snapshots, 60, None), 0, "slot 95 is not applied yet");
+
+        snapshots.insert_known(meta(30, 10));
+        assert_eq!(trimmable(&snapshots, 60, None), 30, "slot 30 is applied");
+        assert_eq!(snapshots.newest().unwrap().slot, Slot::new(95));
+        snapshots.insert_known(meta(95, 20));
+
+        let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
+        let known: Vec<_> = snapshots.known.iter().map(of).collect();
+        assert_eq!(known, [(30, 10), (95, 20)], "the new image replaces the old one");
+
+        // For a 60 MiB image, 60 MiB of log is kept for a lagging peer.
+        snapshots.insert_known(meta(95, 60 << 20));
+        assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "sending the image would cost more");
+        assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "no peer needs older slots");
+
+        let wide = NodeOptions { trim_tail_slots: 90, ..options.clone() };
+        let through = snapshots.trimmable(Slot::new(100), Some(Slot::new(95)), &wide);
+        assert_eq!(through, Slot::new(50), "the tail is within the reserve");
+
+        let mut early = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
+        early.insert_known(meta(30, 10));
+        assert_eq!(trimmable(&early, 100, None), 30, "no snapshot covers later slots");
+
+        let weights = (1..=30).map(|slot| (Slot::new(slot), slot << 21)).collect();
+        let mut again = Snapshots::new(
+            SnapshotInit { weights, ..SnapshotInit::default() },
+            &options,
+            timeout,
+            at(0),
+        );
+        again.insert_known(meta(30, 10));
+        assert_eq!(trimmable(&again, 30, Some(2)), 5, "the log exceeded the reserve at startup");
+    }
+
+    /// Images must not pile up while a slow peer reads one, and a damaged one must not be offered
+    /// again.
+    #[test]
+    fn download_limits_new_snapshots_and_damaged_one_is_replaced() {
+        let options = NodeOptions { snapshot_slots: 10, ..NodeOptions::default() };
+        let timeout = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
+        snapshots.insert_known(meta(5, 100));
+        snapshots.count_delivered(Slot::new(20), 1000);
+
+        let applied = Slot::new(20);
+        assert!(snapshots.is_due(applied, &options, at(1)));
+
+        let peer = ReplicaId::new(2);
+        let known = snapshots.known.clone();
+        snapshots.senders.ask(peer, Slot::ZERO, None, &known, at(1));
+        assert!(!snapshots.is_due(applied, &options, at(1)), "the log is short");
+
+        snapshots.mark_damaged(&known[0], at(1));
+        snapshots.replace_known(known.clone());
+        assert_eq!(snapshots.newest(), None, "the store still lists it");
+
+        let unlimited = NodeOptions { snapshot_slots: u64::MAX, ..NodeOptions::default() };
+        assert!(snapshots.is_due(applied, &unlimited, at(1)), "the first is replaced at once");
+        snapshots.mark_damaged(&known[0], at(1));
+        assert!(
+            !snapshots.is_due(applied, &options, at(1))
+                && snapshots.is_due(applied, &options, at(99))
+        );
+        snapshots.insert_known(meta(5, 100));
+        assert_eq!(snapshots.newest(), known.first(), "the snapshot was retaken");
+    }
+
+    /// A sender that gave up on a rate-limited receiver would remove the snapshot, and the receiver
+    /// would restart forever.
+    #[test]
+    fn rate_limited_peer_is_not_considered_idle() {
+        let timeout = Duration::from_secs(1);
+        let chunk = 256 << 10;
+        assert_eq!(paced_chunk_bytes(chunk, 64 << 20, 2, timeout), chunk);
+        assert_eq!(paced_chunk_bytes(chunk, u64::MAX, 1, Duration::MAX), chunk);
+        assert_eq!(paced_chunk_bytes(chunk, 1, 3, timeout), 1);
+
+        let options = NodeOptions {
+            snapshot_receive_bytes_per_second: 8_000,
+            snapshot_send_bytes_per_second: 32_000,
+            ..NodeOptions::default()
+        };
+
+        let init = SnapshotInit { frame_bytes_max: 1 << 20, ..SnapshotInit::default() };
+        let mut slow = Snapshots::new(init, &options, timeout, at(0));
+        let one = ReplicaId::new(1);
+        let known = meta(9, 1 << 20);
+        slow.insert_known(known.clone());
+        slow.receiver.wanted(one, Slot::ZERO, at(0));
+        slow.receiver.offered(one, known.clone(), |_| true, at(0));
+        slow.receiver.began(Name::of(&known), 0, at(0));
+
+        let acts = slow.receiver.take_acts();
+        let name = Name::of(&known);
+        let asked = |act: &receive::Act| {
+            let receive::Act::Send(_, frame::SnapshotFrame::Read { len, .. }) = act else {
+                return None;
+            };
+            Some(*len)
+        };
+
+        assert_eq!(
+            acts.iter().filter_map(asked).collect::<Vec<_>>(),
+            [1_000],
+            "an eighth of a second"
+        );
+        slow.senders.read(one, name, 0, 1 << 20, &slow.known, at(0));
+
+        let read = slow.senders.next(at(0)).unwrap();
+        assert_eq!(read.len, 2_000, "1/8 s at half the rate");
+    }
+
+    /// A received snapshot may be durable but fail to restore, so older snapshots are kept.
+    #[test]
+    fn unrestored_snapshot_does_not_replace_older_ones() {
+        let options = NodeOptions { trim_tail_slots: 0, ..NodeOptions::default() };
+        let mut snapshots =
+            Snapshots::new(SnapshotInit::default(), &options, Duration::from_secs(1), at(0));
+        snapshots.insert_known(meta(30, 10));
+        snapshots.insert_known(meta(95, 10));
+
+        let trimmable = |snapshots: &Snapshots, applied| {
+            snapshots.trimmable(Slot::new(applied), None, &options).number()
+        };
+        assert_eq!(snapshots.newest_held(Slot::new(40)), Some(Slot::new(30)));
+        assert_eq!(trimmable(&snapshots, 40), 30);
+        assert_eq!(trimmable(&snapshots, 95), 95);
+    }
+
+    #[test]
+    fn snapshot_that_failed_to_restore_stays_unlisted() {
+        let unrestorable = vec![Name::of(&meta(50, 10))];
+        let init =
+            SnapshotInit { unrestorable, known: vec![meta(30, 10)], ..SnapshotInit::default() };
+        let options = NodeOptions::default();
+        let mut snapshots = Snapshots::new(init, &options, Duration::from_secs(1), at(0));
+        assert!(!snapshots.is_restorable(&meta(50, 10)) && snapshots.is_restorable(&meta(51, 10)));
+
+        let slots = |snapshots: &Snapshots| {
+            snapshots.known.iter().map(|meta| meta.slot.number()).collect::<Vec<_>>()
+        };
+        snapshots.replace_known(vec![meta(30, 10), meta(50, 10)]);
+        assert_eq!(slots(&snapshots), [30]);
+
+        snapshots.insert_known(meta(60, 10));
+        snapshots.replace_known(vec![meta(50, 10)]);
+        assert_eq!(slots(&snapshots), [60], "the newer snapshot is kept");
+    }
+
+    #[test]
+    fn snapshot_is_due_by_bytes_slots_or_time_but_not_without_changes() {
+        let never = NodeOptions {
+            snapshot_log_bytes: u64::MAX,
+            snapshot_slots: u64::MAX,
+            snapshot_interval: None,
+            ..NodeOptions::default()
+        };
+
+        let by_bytes = NodeOptions { snapshot_log_bytes: 1 << 20, ..never.clone() };
+        let by_slots = NodeOptions { snapshot_slots: 10, ..never.clone() };
+        let interval = Some(Duration::from_secs(60));
+        let by_time = NodeOptions { snapshot_interval: interval, ..never.clone() };
+        let mut snapshots =
+            Snapshots::new(SnapshotInit::default(), &never, Duration::from_secs(1), at(0));
+        let due = |snapshots: &mut Snapshots, applied, seconds| {
+            [&never, &by_bytes, &by_slots, &by_time]
+                .map(|options| snapshots.is_due(Slot::new(applied), options, at(seconds)))
+        };
+        assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "nothing is applied yet");
+        assert_eq!(due(&mut snapshots, 9, 59), [false; 4]);
+
+        snapshots.count_delivered(Slot::new(9), 1 << 20);
+        assert_eq!(due(&mut snapshots, 9, 59), [false, true, false, false]);
+        assert_eq!(due(&mut snapshots, 10, 60), [false, true, true, true]);
+
+        snapshots.insert_known(meta(9, 3 << 20));
+        snapshots.maker.last_at = at(60);
+        assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "the snapshot is current");
+        snapshots.count_delivered(Slot::new(10), 2 << 20);
+        assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log grew by less than the image");
+
+        snapshots.count_delivered(Slot::new(11), 1 << 20);
+        assert_eq!(due(&mut snapshots, 11, 61), [false, true, false, false]);
+        snapshots.lost_slot = Slot::new(9);
+
+        let by_bytes_alone = [false, true, false, false];
+        assert_eq!(
+            due(&mut snapshots, 11, 61),
+            by_bytes_alone,
+            "the newest snapshot covers the lost slots"
+        );
+        snapshots.lost_slot = Slot::new(10);
+        assert_eq!(due(&mut snapshots, 11, 61), [true; 4], "peers need a snapshot for slot 10");
+
+        snapshots.maker.retry.failed(at(52));
+        assert_eq!(due(&mut snapshots, 11, 61), [false; 4], "an attempt has just failed");
+        assert_eq!(due(&mut snapshots, 11, 300), [true; 4]);
+
+        let peer = ReplicaId::new(2);
+        let later = meta(90, 10);
+        snapshots.receiver.wanted(peer, Slot::new(11), at(300));
+        assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "no peer has offered one yet");
+
+        snapshots.receiver.offered(peer, later, |_| true, at(300));
+        assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a newer one is being received");
+        snapshots.count_delivered(Slot::new(20), 4 << 20);
+
+        let by_bytes_alone = [false, true, false, false];
+        assert_eq!(
+            due(&mut snapshots, 20, 300),
+            by_bytes_alone,
+            "the log supplied the missing slots"
+        );
+        assert_eq!(due(&mut snapshots, 21, 300), [false, true, true, false]);
+    }
+}

@@ -1,0 +1,109 @@
+//! The queue from the driver to the apply task.
+//!
+//! Unlike a channel, it wakes the task only for messages that give it something to do. The others
+//! wait for the next such message or the task's next sweep.
+//!
+//! # Invariants
+//!
+//! - Messages arrive in the order sent, whether or not they wake the task.
+//! - Once the receiver is dropped, so is every message, which tells its callers that the node
+//!   stopped.
+
+use core::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::runtime::mailbox::ApplyMsg;
+
+struct State {
+    messages: Vec<ApplyMsg>,
+    waker: Option<Waker>,
+    /// The task has no sweep scheduled, so any message must wake it.
+    wakes_for_all: bool,
+    /// Whether either end was dropped.
+    closed: bool,
+}
+
+/// The driver's end.
+pub(crate) struct ApplySender(Arc<Mutex<State>>);
+
+/// The apply task's end.
+pub(crate) struct ApplyReceiver(Arc<Mutex<State>>);
+
+pub(crate) fn apply_queue() -> (ApplySender, ApplyReceiver) {
+    let state = Arc::new(Mutex::new(State {
+        messages: Vec::new(),
+        waker: None,
+        wakes_for_all: false,
+        closed: false,
+    }));
+    (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ApplySender {
+    /// Queues a message, or drops it if the apply task has ended. The task reports why itself.
+    pub(crate) fn send(&self, message: ApplyMsg) {
+        let mut state = lock(&self.0);
+        if state.closed {
+            return;
+        }
+
+        let is_urgent = core::mem::take(&mut state.wakes_for_all) || !message.is_bookkeeping();
+        let waker = state.waker.take_if(|_| is_urgent);
+        state.messages.push(message);
+        drop(state);
+
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl Drop for ApplySender {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.closed = true;
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl ApplyReceiver {
+    /// Makes the next message wake the task, whatever its kind.
+    pub(crate) fn wake_for_next(&self) {
+        lock(&self.0).wakes_for_all = true;
+    }
+
+    /// Appends all queued messages to `into`. Ready with `false` once none is left and the sender
+    /// is gone.
+    pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg>) -> Poll<bool> {
+        let mut state = lock(&self.0);
+        if !state.messages.is_empty() {
+            into.append(&mut state.messages);
+            return Poll::Ready(true);
+        }
+        if state.closed {
+            return Poll::Ready(false);
+        }
+
+        state.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for ApplyReceiver {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.closed = true;
+        let messages = core::mem::take(&mut state.messages);
+        // Dropping a message wakes its callers, which should not happen under the lock.
+        drop(state);
+        drop(messages);
+    }
+}

@@ -1,0 +1,236 @@
+//! The reply channels of requests, without the state machine's types, so that the driver and its
+//! queues are compiled once.
+//!
+//! A command's channel is a one-shot channel whose sender does not name the type of the reply.
+//! Boxing one of tokio's senders would cost a second allocation for each command.
+//!
+//! # Invariants
+//!
+//! - A command's receiver gets one outcome. If the sender is dropped, it is `Stopped`.
+//! - The apply task names the same types as the client did, because a node has one state machine.
+
+use core::any::Any;
+use core::fmt;
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker, ready};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::Slot;
+use tokio::sync::oneshot;
+use tokio::task::coop;
+
+use crate::runtime::pipeline::run::Retry;
+use crate::types::error::{ClientError, Uncertainty};
+use crate::types::request::Applied;
+
+/// The reply channel of a request that is never retried.
+pub(crate) type AnswerSender<T> = oneshot::Sender<Result<T, ClientError>>;
+
+/// The outcome of one attempt of a command, or of a group of commands.
+pub(crate) type Outcome<T> = Result<Applied<T>, Failed>;
+
+/// A command's error, and whether it can be retried.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) error: ClientError,
+    pub(crate) retry: Option<Retry>,
+}
+
+impl From<ClientError> for Failed {
+    fn from(error: ClientError) -> Self {
+        Self { error, retry: None }
+    }
+}
+
+/// The reply channel of a request, by kind.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    /// Takes one reply of the state machine.
+    Command(ReplySender),
+    /// Takes a `Vec` of replies.
+    Group(ReplySender),
+    /// Opening or closing a session, or a read without a query.
+    Session(AnswerSender<Slot>),
+    Query(Box<dyn AnyQuery>),
+}
+
+impl Waiter {
+    /// Reports an error, and whether the request can be retried.
+    pub(crate) fn fail(self, error: ClientError, retry: Option<Retry>) {
+        match self {
+            Self::Command(reply_tx) | Self::Group(reply_tx) => {
+                reply_tx.fail(Failed { error, retry });
+            }
+            // The caller may have stopped waiting.
+            Self::Session(reply_tx) => drop(reply_tx.send(Err(error))),
+            Self::Query(query) => query.fail(Failed { error, retry }),
+        }
+    }
+
+    /// Returns whether the caller has stopped waiting.
+    pub(crate) fn is_gone(&self) -> bool {
+        match self {
+            Self::Command(reply_tx) | Self::Group(reply_tx) => reply_tx.is_closed(),
+            Self::Session(reply_tx) => reply_tx.is_closed(),
+            Self::Query(query) => query.is_gone(),
+        }
+    }
+}
+
+/// A query with the channel for its answer.
+pub(crate) struct Query<Q, A> {
+    pub(crate) query: Q,
+    pub(crate) reply_tx: AnswerSender<A>,
+}
+
+impl<Q: 'static, A: 'static> Query<Q, A> {
+    pub(crate) fn downcast(query: Box<dyn AnyQuery>) -> Self {
+        let query: Box<dyn Any> = query;
+        *query.downcast().expect("a node's clients use its state machine's types")
+    }
+}
+
+/// A [`Query`] of any type.
+pub(crate) trait AnyQuery: Any + Send {
+    fn fail(self: Box<Self>, failed: Failed);
+    fn is_gone(&self) -> bool;
+}
+
+impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
+    fn fail(self: Box<Self>, failed: Failed) {
+        // The caller may have stopped waiting.
+        let _ = self.reply_tx.send(Err(failed.error));
+    }
+
+    fn is_gone(&self) -> bool {
+        self.reply_tx.is_closed()
+    }
+}
+
+impl fmt::Debug for dyn AnyQuery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Query").finish_non_exhaustive()
+    }
+}
+
+/// Creates the channel for one attempt of a command whose reply is a `T`.
+pub(crate) fn channel<T: Send + 'static>() -> (ReplySender, ReplyReceiver<T>) {
+    let channel = Arc::new(Channel(Mutex::new(State { outcome: None, waker: None })));
+    let receiver = ReplyReceiver(Arc::clone(&channel));
+    (ReplySender(Some(channel)), receiver)
+}
+
+struct Channel<T>(Mutex<State<T>>);
+
+struct State<T> {
+    outcome: Option<Outcome<T>>,
+    waker: Option<Waker>,
+}
+
+impl<T> Channel<T> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn complete(&self, outcome: Outcome<T>) {
+        let mut state = self.lock();
+        state.outcome = Some(outcome);
+        let waker = state.waker.take();
+        drop(state);
+
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+/// A [`Channel`] of any type.
+trait AnyChannel: Any + Send + Sync {
+    fn fail(&self, failed: Failed);
+}
+
+impl<T: Send + 'static> AnyChannel for Channel<T> {
+    fn fail(&self, failed: Failed) {
+        self.complete(Err(failed));
+    }
+}
+
+/// The sending half of a command's channel. It is empty once it has sent.
+pub(crate) struct ReplySender(Option<Arc<dyn AnyChannel>>);
+
+impl ReplySender {
+    /// Sends the outcome, or drops it if the caller has stopped waiting.
+    pub(crate) fn send<T: 'static>(mut self, outcome: Outcome<T>) {
+        let Some(channel) = self.take_open() else { return };
+        let channel: &dyn Any = &*channel;
+        let channel = channel.downcast_ref::<Channel<T>>();
+        channel.expect("a node's clients use its state machine's types").complete(outcome);
+    }
+
+    fn fail(mut self, failed: Failed) {
+        if let Some(channel) = self.take_open() {
+            channel.fail(failed);
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        // The receiver holds the only other reference.
+        self.0.as_ref().is_none_or(|channel| Arc::strong_count(channel) == 1)
+    }
+
+    /// Takes the channel, and returns it if the caller still waits.
+    #[inline]
+    fn take_open(&mut self) -> Option<Arc<dyn AnyChannel>> {
+        self.0.take().filter(|channel| Arc::strong_count(channel) > 1)
+    }
+
+    #[cold]
+    fn abandon(&mut self) {
+        if let Some(channel) = self.take_open() {
+            // The node stopped while it held the request.
+            channel.fail(ClientError::Unknown(Uncertainty::Stopped).into());
+        }
+    }
+}
+
+impl Drop for ReplySender {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            self.abandon();
+        }
+    }
+}
+
+impl fmt::Debug for ReplySender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplySender").finish_non_exhaustive()
+    }
+}
+
+/// The receiving half of a command's channel.
+pub(crate) struct ReplyReceiver<T>(Arc<Channel<T>>);
+
+impl<T> Future for ReplyReceiver<T> {
+    type Output = Outcome<T>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome<T>> {
+        // As with tokio's channels, a task whose replies are always ready still yields.
+        let budget = ready!(coop::poll_proceed(cx));
+
+        let mut state = self.0.lock();
+        if let Some(outcome) = state.outcome.take() {
+            budget.made_progress();
+            return Poll::Ready(outcome);
+        }
+
+        match &mut state.waker {
+            Some(waker) => waker.clone_from(cx.waker()),
+            None => state.waker = Some(cx.waker().clone()),
+        }
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

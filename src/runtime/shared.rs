@@ -1,0 +1,544 @@
+//! State shared by a node's driver, apply task and handles. It holds no protocol state.
+//!
+//! `admission` counts every request from its acceptance to its reply, so one limit bounds the
+//! waiting list and all queues before it.
+
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use futures::task::AtomicWaker;
+use paxos_core::ballot::Ballot;
+use paxos_core::codec::BATCH_HEADER_LEN;
+use paxos_core::config::Config;
+use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::membership::{Change, Membership};
+use paxos_core::value::Level;
+use tokio::sync::{Notify, oneshot, watch};
+
+use crate::base::audit::Standing;
+use crate::base::clock::Clock;
+use crate::base::problem::{Problem, Problems};
+use crate::runtime::compat::Checker;
+use crate::runtime::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
+use crate::runtime::pipeline::admission::{Admission, ClientBucket};
+use crate::runtime::pipeline::hold::Hold;
+use crate::runtime::pipeline::read_pass::ReadPass;
+use crate::runtime::pipeline::run::Callers;
+use crate::runtime::pipeline::session::Numbering;
+use crate::runtime::pipeline::unapplied::Unapplied;
+use crate::runtime::pipeline::waiters::Waiting;
+use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
+use crate::types::capacity::Shortage;
+use crate::types::error::{ClientError, ReconfigureError, StopReason, TransferError};
+#[cfg(all(unix, feature = "ctl"))]
+use crate::types::metrics::sources::Sources;
+use crate::types::metrics::{Meters, Metrics};
+use crate::types::options::NodeOptions;
+
+const STATE_INCOMPLETE: &str = "state_incomplete";
+
+/// The node's shutdown mode.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Closing {
+    /// Running.
+    No,
+    /// Finishing pending requests.
+    Graceful,
+    /// Stopping immediately.
+    AtOnce,
+}
+
+/// A hosted replica's part in a move of its group.
+#[cfg(feature = "service")]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Transition {
+    None,
+    /// It is catching up, and does not vote yet.
+    Joining,
+    /// It will be removed.
+    Leaving,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// Each client's pending requests.
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) read_pass: ReadPass,
+    /// The largest command, including its header.
+    pub(crate) command_bytes_max: usize,
+    closing: AtomicU8,
+    #[cfg(feature = "service")]
+    transition: AtomicU8,
+    applied: AtomicU64,
+    /// The state machine's own applied slot at startup.
+    pub(crate) included: OnceLock<Slot>,
+    /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
+    call_started: AtomicU64,
+    /// The nanoseconds that a loaded host adds between two sweeps for timed-out requests.
+    sweep_delay: AtomicU64,
+    /// The log's level, packed.
+    level: AtomicU64,
+    /// The driver's waker, which all of its sources share.
+    pub(crate) driver: Arc<AtomicWaker>,
+    /// Due when a handle or the apply task has changed something here that the driver must see.
+    pub(crate) changed: Source,
+    /// The highest level that this release supports.
+    pub(crate) known: Level,
+    /// The interval between state digests, in slots.
+    pub(crate) digest_slots: u64,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) meters: Arc<Meters>,
+    /// The acknowledged request numbers of this incarnation's session.
+    pub(crate) numbering: Arc<Numbering>,
+    /// The commands in the log that the state machine did not get.
+    pub(crate) unapplied: Unapplied,
+    /// The newest own session that the log opened and the driver has not yet seen, or zero.
+    opened: AtomicU64,
+    /// Set before the node starts, if its codec can inspect commands.
+    pub(crate) checker: OnceLock<Arc<Checker>>,
+    /// The number of commands applied without a value that other replicas may have used.
+    pub(crate) fields_ignored: AtomicU64,
+    /// Holds the commands of a new cluster until it has its first level.
+    pub(crate) level_hold: Hold,
+    /// Whether the state machine is a host's catalog, whose library level rises with its own.
+    pub(crate) is_catalog: AtomicBool,
+    /// The results of audits, if the node takes part in them.
+    pub(crate) standing: OnceLock<Arc<Standing>>,
+    /// The name of the application, for backups.
+    pub(crate) application: OnceLock<String>,
+    /// Whether the apply task is waiting for the snapshot that repairs its state.
+    pub(crate) is_repairing: AtomicBool,
+    is_incomplete: AtomicBool,
+    is_damaged: AtomicBool,
+    /// Whether parts of the state machine's files await their repair.
+    pub(crate) has_damaged_parts: AtomicBool,
+    /// Whether the state machine keeps its files in a directory that the library manages.
+    pub(crate) has_state_dir: AtomicBool,
+    /// Whether all requests are refused, because a second cluster claims to be this one.
+    pub(crate) is_suspended: AtomicBool,
+    /// The number of clients created.
+    owners: AtomicU64,
+    pub(crate) published: Mutex<Published>,
+    pub(crate) problems: Problems,
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) metric_sources: Sources,
+    controls: Mutex<Vec<Control>>,
+    pub(crate) events: watch::Sender<NodeEventState>,
+    pub(crate) leadership: watch::Sender<Leadership>,
+    /// Notifies one task when the leader or the published memberships have changed.
+    pub(crate) roles_changed: Notify,
+    pub(crate) stopped: watch::Sender<Option<StopReason>>,
+    /// The failure that the state machine reported, which becomes the reason of the stop.
+    pub(crate) failure: OnceLock<StopReason>,
+    /// Each receiver is an [`EndGuard`].
+    guards: watch::Sender<()>,
+}
+
+/// Keeps [`crate::Node::stopped`] waiting. Its holder drops it a bounded time after the node stops.
+pub(crate) type EndGuard = watch::Receiver<()>;
+
+impl Shared {
+    pub(crate) fn new(
+        options: &NodeOptions,
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        meters: Arc<Meters>,
+        published: Published,
+        known: Level,
+    ) -> Arc<Self> {
+        let applied = published.status.applied;
+        let events = NodeEventState { applied, ..NodeEventState::default() };
+        let driver = Arc::default();
+        Arc::new(Self {
+            admission: Arc::new(Admission::new(options.requests_max)),
+            read_pass: ReadPass::default(),
+            command_bytes_max: config.batch_bytes_max.saturating_sub(BATCH_HEADER_LEN),
+            known,
+            digest_slots: options.digest_slots,
+            closing: AtomicU8::new(0),
+            #[cfg(feature = "service")]
+            transition: AtomicU8::new(0),
+            applied: AtomicU64::new(applied.number()),
+            included: OnceLock::new(),
+            call_started: AtomicU64::new(u64::MAX),
+            sweep_delay: AtomicU64::new(0),
+            level: AtomicU64::new(0),
+            changed: Source::new(&driver),
+            driver,
+            clock,
+            meters,
+            numbering: Numbering::new(),
+            unapplied: Unapplied::new(applied),
+            opened: AtomicU64::new(0),
+            checker: OnceLock::new(),
+            fields_ignored: AtomicU64::new(0),
+            level_hold: Hold::default(),
+            is_catalog: AtomicBool::new(false),
+            standing: OnceLock::new(),
+            application: OnceLock::new(),
+            is_repairing: AtomicBool::new(false),
+            is_incomplete: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+            has_damaged_parts: AtomicBool::new(false),
+            has_state_dir: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
+            owners: AtomicU64::new(0),
+            published: Mutex::new(published),
+            problems: Problems::default(),
+            #[cfg(all(unix, feature = "ctl"))]
+            metric_sources: Sources::default(),
+            controls: Mutex::new(Vec::new()),
+            events: watch::Sender::new(events),
+            leadership: watch::Sender::new(Leadership::Unknown),
+            roles_changed: Notify::new(),
+            stopped: watch::Sender::new(None),
+            failure: OnceLock::new(),
+            guards: watch::Sender::new(()),
+        })
+    }
+
+    /// Assigns a bucket to a new client.
+    pub(crate) fn next_bucket(&self) -> ClientBucket {
+        ClientBucket::of(self.owners.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Reports that the log opened an own session, and wakes the driver.
+    pub(crate) fn session_opened(&self, number: u64) {
+        self.opened.fetch_max(number, Ordering::AcqRel);
+        self.wake();
+    }
+
+    /// Returns the newest own session opened since the last call.
+    pub(crate) fn take_opened(&self) -> Option<u64> {
+        // A load is cheaper than a swap, and sessions open rarely.
+        if self.opened.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        Some(self.opened.swap(0, Ordering::AcqRel)).filter(|number| *number > 0)
+    }
+
+    /// Fails a request that is not in flight, and releases its admission.
+    pub(crate) fn reject(&self, waiting: Waiting, error: ClientError) {
+        self.admission.release(waiting.load.bucket, 1);
+        waiting.fail(error, &self.numbering);
+    }
+
+    /// Fails a request that is in flight, and releases its bytes and its admission.
+    pub(crate) fn reject_in_flight(&self, callers: Callers, error: &ClientError) {
+        for Waiting { load, .. } in callers.iter() {
+            self.admission.complete_bytes(load.bucket, u64::from(load.bytes));
+            self.admission.release(load.bucket, 1);
+        }
+        callers.fail(error, &self.numbering);
+    }
+
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.meters.is_disk_low.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        if self.is_disk_low() {
+            return Some(Shortage::Disk);
+        }
+        self.meters.memory.is_low().then_some(Shortage::Memory)
+    }
+
+    /// Returns whether the state has lost an audit and is not repaired yet.
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.standing.get().is_some_and(|standing| standing.is_diverged())
+    }
+
+    /// Returns whether the state has yet to be compared before it serves. Rule H18.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.standing.get().is_some_and(|standing| standing.is_unverified())
+    }
+
+    /// Returns whether the state was given up for a peer's copy, which is not complete yet.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_damaged() || self.is_incomplete.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the state machine's files are damaged, and have yet to be deleted.
+    #[inline]
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_damaged(&self, is_damaged: bool) {
+        self.is_damaged.store(is_damaged, Ordering::Release);
+    }
+
+    /// Returns whether the state is complete, and no part of it is known to be damaged.
+    pub(crate) fn is_intact(&self) -> bool {
+        !self.is_diverged()
+            && !self.is_incomplete()
+            && !self.has_damaged_parts.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_incomplete(&self, is_incomplete: bool) {
+        self.is_incomplete.store(is_incomplete, Ordering::Release);
+        self.wake();
+        if !is_incomplete {
+            return self.problems.clear(STATE_INCOMPLETE);
+        }
+
+        self.problems.report(Problem::unready(
+            STATE_INCOMPLETE,
+            "this replica serves nothing until it has a whole copy of a peer's state",
+            "wait, and keep the other replicas running; if none is intact, restore a backup, or \
+             one group of it with `paxosctl recover-groups`",
+        ));
+    }
+
+    /// Returns why no snapshot or digest may come from the replayed state.
+    pub(crate) fn replay_objection(&self) -> Option<&'static str> {
+        self.standing.get()?.replay_objection()
+    }
+
+    /// Returns whether the state is incomplete, or has diverged and no repair is under way that is
+    /// worth waiting for.
+    pub(crate) fn refuses_requests(&self) -> bool {
+        if self.is_incomplete() {
+            return true;
+        }
+
+        // The state may have been repaired between the first two loads.
+        self.is_diverged() && !self.is_repairing.load(Ordering::Acquire) && self.is_diverged()
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.admission.held()
+    }
+
+    pub(crate) fn applied(&self) -> Slot {
+        Slot::new(self.applied.load(Ordering::Acquire))
+    }
+
+    /// Returns the last slot that a read can have seen. A state on disk is ahead during a replay.
+    #[cfg(feature = "service")]
+    pub(crate) fn state_slot(&self) -> Slot {
+        self.applied().max(self.included.get().copied().unwrap_or_default())
+    }
+
+    pub(crate) fn set_applied(&self, slot: Slot) {
+        self.applied.store(slot.number(), Ordering::Release);
+    }
+
+    /// Records the start of a call of the state machine, or with `None` its end.
+    pub(crate) fn set_call_started(&self, at: Option<Time>) {
+        let nanos = at.map_or(u64::MAX, |at| at.since(Time::ZERO).as_nanos() as u64);
+        self.call_started.store(nanos, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_sweep_delay(&self, delay: Duration) {
+        self.sweep_delay.store(delay.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn sweep_delay(&self) -> Duration {
+        Duration::from_nanos(self.sweep_delay.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn call_started(&self) -> Option<Time> {
+        let nanos = self.call_started.load(Ordering::Relaxed);
+        (nanos != u64::MAX).then(|| Time::from_nanos(nanos))
+    }
+
+    /// Returns the log's level as of the last applied slot.
+    pub(crate) fn level(&self) -> Level {
+        let packed = self.level.load(Ordering::Acquire);
+        Level { library: (packed >> 32) as u16, machine: packed as u32 }
+    }
+
+    /// Returns the highest level to which this release raises the log. Beside an application, the
+    /// library's level rises only when a feature needs it, because that ends rollback too.
+    pub(crate) fn raisable_level(&self) -> Level {
+        if self.is_catalog.load(Ordering::Relaxed) {
+            return self.known;
+        }
+        Level { library: self.level().library, ..self.known }
+    }
+
+    /// Returns the highest raisable level that all members support, once all have announced theirs.
+    #[cfg(feature = "service")]
+    pub(crate) fn common_level(&self) -> Option<Level> {
+        let peers = self.published(|published| published.levels.clone());
+        peers.into_iter().try_fold(self.raisable_level(), |lowest, (_, known)| {
+            let Level { library, machine } = known?;
+            Some(Level {
+                library: lowest.library.min(library),
+                machine: lowest.machine.min(machine),
+            })
+        })
+    }
+
+    pub(crate) fn set_level(&self, level: Level) {
+        let packed = u64::from(level.library) << 32 | u64::from(level.machine);
+        self.level.store(packed, Ordering::Release);
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn transition(&self) -> Transition {
+        match self.transition.load(Ordering::Relaxed) {
+            0 => Transition::None,
+            1 => Transition::Joining,
+            _ => Transition::Leaving,
+        }
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn set_transition(&self, transition: Transition) {
+        self.transition.store(transition as u8, Ordering::Relaxed);
+    }
+
+    pub(crate) fn closing(&self) -> Closing {
+        match self.closing.load(Ordering::Acquire) {
+            0 => Closing::No,
+            1 => Closing::Graceful,
+            _ => Closing::AtOnce,
+        }
+    }
+
+    pub(crate) fn close(&self, closing: Closing) {
+        self.closing.fetch_max(closing as u8, Ordering::AcqRel);
+        self.wake();
+    }
+
+    /// Stops the node at once, with this reason.
+    #[cfg(feature = "service")]
+    pub(crate) fn fail(&self, reason: StopReason) {
+        self.failure.get_or_init(|| reason);
+        self.close(Closing::AtOnce);
+    }
+
+    /// Queues a request for the driver.
+    pub(crate) fn request(&self, control: Control) {
+        self.controls.lock().unwrap_or_else(PoisonError::into_inner).push(control);
+        self.wake();
+    }
+
+    /// Moves the queued requests to `into`.
+    pub(crate) fn take_controls(&self, into: &mut Vec<Control>) {
+        into.append(&mut self.controls.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    pub(crate) fn request_transfer(
+        &self,
+        to: Option<ReplicaId>,
+    ) -> oneshot::Receiver<Result<Ballot, TransferError>> {
+        let (answer, outcome) = oneshot::channel();
+        self.request(Control::Transfer(TransferRequest { to, answer }));
+        outcome
+    }
+
+    pub(crate) fn request_reconfigure(
+        &self,
+        change: Change,
+        based_on: Option<Epoch>,
+    ) -> oneshot::Receiver<Result<Changed, ReconfigureError>> {
+        let (answer, outcome) = oneshot::channel();
+        let request = ReconfigureRequest { change, based_on, answer };
+        self.request(Control::Reconfigure(Box::new(request)));
+        outcome
+    }
+
+    /// Waits for the driver's reply, or returns `None` if the node stops first. Cancel safe.
+    pub(crate) async fn unless_stopped<T>(&self, answer: oneshot::Receiver<T>) -> Option<T> {
+        let mut stopped = self.stopped.subscribe();
+        tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            _ = stopped.wait_for(Option::is_some) => None,
+        }
+    }
+
+    /// Returns a guard for background work that has something to release after the node stops.
+    pub(crate) fn delay_end(&self) -> EndGuard {
+        self.guards.subscribe()
+    }
+
+    /// Waits until no [`EndGuard`] is left. Cancel safe.
+    pub(crate) async fn ended(&self) {
+        self.guards.closed().await;
+    }
+
+    /// Wakes the driver.
+    pub(crate) fn wake(&self) {
+        self.changed.wake();
+    }
+
+    /// Publishes the applied slot to watchers. Notifying is costly, so it needs a watcher.
+    pub(crate) fn announce_applied(&self, applied: Slot) {
+        // A receiver that is counted too late reads the state after this change.
+        self.events.send_if_modified(|state| {
+            state.applied = applied;
+            self.events.receiver_count() > 0
+        });
+    }
+
+    pub(crate) fn status(&self) -> NodeStatus {
+        let mut status = self.published(|published| NodeStatus {
+            replica: published.status.clone(),
+            room: published.disk_space,
+            snapshots: published.snapshots.clone(),
+            comparison: published.comparison,
+            mismatches: published.mismatches.clone(),
+            clock: published.clock,
+            level: self.level(),
+            known: self.known,
+            stopped: None,
+        });
+
+        let replica = &mut status.replica;
+        replica.applied = self.applied();
+        replica.committed = replica.committed.max(replica.applied);
+        status.stopped.clone_from(&self.stopped.borrow());
+        status
+    }
+
+    /// Returns the time at which the status was last known to be current.
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) fn published_at(&self) -> Time {
+        self.published(|status| if status.is_quiescent { self.clock.now() } else { status.at })
+    }
+
+    pub(crate) fn metrics(&self) -> Metrics {
+        let (core, transport) = self.published(|published| (published.core, published.transport));
+        self.meters.snapshot(core, transport)
+    }
+
+    pub(crate) fn membership(&self) -> Membership {
+        self.published(|published| published.membership.clone())
+    }
+
+    /// Returns the host of a member, or `replica` itself if it is none.
+    #[cfg(feature = "service")]
+    pub(crate) fn host_of(&self, replica: ReplicaId) -> ReplicaId {
+        use crate::types::cluster::replica_ids::{RETURNED_ID_MIN, host_of};
+
+        if replica < RETURNED_ID_MIN {
+            return replica;
+        }
+        self.published(|published| {
+            let mut members = published.memberships.iter().flat_map(|(_, known)| known.members());
+            members.find(|member| member.id == replica).map_or(replica, host_of)
+        })
+    }
+
+    /// Returns the host of the leader, if one is known.
+    #[cfg(feature = "service")]
+    pub(crate) fn leader_host(&self) -> Option<ReplicaId> {
+        let ballot = self.events.borrow().leader?;
+        Some(self.host_of(ballot.leader()))
+    }
+
+    pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
+        self.published(|published| published.memberships.clone())
+    }
+
+    /// Locks the published state, even if a writer panicked.
+    pub(crate) fn published<T>(&self, read: impl FnOnce(&mut Published) -> T) -> T {
+        read(&mut self.published.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -1,0 +1,883 @@
+//! Downloads a snapshot from a peer when the slots that this replica needs have been trimmed.
+//!
+//! [`Receiver`] does no I/O and reads no clock. It emits [`Act`]s for the driver to perform.
+//!
+//! # Invariants
+//!
+//! 1. One snapshot is downloaded at a time. A partial download is replaced only when its snapshot
+//!    is unavailable and another one is available.
+//! 2. The receiver controls the flow: it limits both the chunks in flight and the byte rate.
+//! 3. Only requested bytes are written, in order and once each.
+//! 4. A snapshot is installed only after all of it is durable.
+
+mod streamed;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+
+pub(crate) use self::streamed::COPY_SILENCES;
+use self::streamed::{CHUNK_BYTES_MAX, Streamed};
+use crate::runtime::snapshot::frame::{Name, SnapshotFrame};
+use crate::runtime::snapshot::rate_limit::{RateLimiter, SharedRate};
+use crate::runtime::snapshot::retry::Retry;
+use crate::runtime::snapshot::status::Receiving;
+
+/// Maximum chunks in flight. Several keep the link busy while one is being written.
+const CHUNKS_MAX: usize = 4;
+/// The download rate is divided by this while the state machine is applying slots from the log. On
+/// a small machine, doing both at full speed would starve heartbeats of CPU.
+const WEIGHT_BESIDE_LOG: usize = 4;
+/// Number of request timeouts (`patience`) without data before another peer is tried.
+const SILENCES: u32 = 3;
+
+/// An action for the driver to perform.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Act {
+    Send(ReplicaId, SnapshotFrame),
+    /// Start or resume storing this snapshot. The store reports how many bytes it has.
+    Hold(SnapshotMeta),
+    /// Append these bytes. The store reports how many bytes it has.
+    Write(Bytes),
+    /// Make the complete snapshot durable.
+    Finish(SnapshotMeta),
+    /// Close the download but keep the partial image.
+    Abandon,
+    /// Install this durable snapshot in the state machine and the replica.
+    Restore(SnapshotMeta),
+}
+
+#[derive(Debug)]
+enum State {
+    Idle,
+    /// Waiting for an offer from `from`.
+    Asking {
+        from: ReplicaId,
+        above: Slot,
+        until: Time,
+    },
+    /// Waiting for the store to report how much of the image it has.
+    Holding {
+        from: ReplicaId,
+        meta: SnapshotMeta,
+        /// Time of the last `Ask` sent to the peer.
+        said: Time,
+    },
+    Pulling(Pulling),
+    Finishing {
+        from: ReplicaId,
+        meta: SnapshotMeta,
+    },
+    Restoring {
+        from: ReplicaId,
+        meta: SnapshotMeta,
+    },
+}
+
+#[derive(Debug)]
+struct Pulling {
+    from: ReplicaId,
+    meta: SnapshotMeta,
+    /// Bytes that the store has written.
+    held: u64,
+    /// Bytes passed to the store, including the write in progress.
+    given: u64,
+    /// Offset up to which chunks have been requested.
+    asked: u64,
+    /// Requests in flight, by offset: length and time sent.
+    on_way: BTreeMap<u64, (usize, Time)>,
+    /// Chunks received but not yet passed to the store, by offset.
+    early: BTreeMap<u64, Bytes>,
+    heard: Time,
+    /// The fallback peer that was asked because `from` stopped responding.
+    other: Option<ReplicaId>,
+}
+
+/// The receiving side of snapshot transfers.
+#[derive(Debug)]
+pub(crate) struct Receiver {
+    state: State,
+    /// Present while the download is a peer's view.
+    streamed: Option<Streamed>,
+    /// The snapshot that was partly downloaded in an earlier incarnation or from an unresponsive
+    /// peer.
+    part: Option<Name>,
+    /// The peers that have answered that they lack `part`, and would have to make a new image.
+    lacking: BTreeSet<ReplicaId>,
+    /// The peer that is making an image, and the time until which no other is asked.
+    preparer: Option<(ReplicaId, Time)>,
+    chunk_bytes: usize,
+    patience: Duration,
+    pace: RateLimiter,
+    /// Whether the state machine has committed slots left to apply.
+    is_applying: bool,
+    /// Backoff after store failures.
+    retry: Retry,
+    acts: Vec<Act>,
+}
+
+impl Receiver {
+    pub(crate) fn new(chunk_bytes: usize, bytes_per_second: u64, patience: Duration) -> Self {
+        Self {
+            state: State::Idle,
+            streamed: None,
+            part: None,
+            lacking: BTreeSet::new(),
+            preparer: None,
+            chunk_bytes,
+            patience,
+            pace: RateLimiter::new(bytes_per_second),
+            is_applying: false,
+            retry: Retry::new(patience),
+            acts: Vec::new(),
+        }
+    }
+
+    /// Also applies a rate limit that other groups share.
+    pub(crate) fn share_rate(&mut self, shared: Option<SharedRate>) {
+        self.pace.share(shared);
+    }
+
+    /// Records that the store has a partial image of `meta`.
+    pub(crate) fn holds(&mut self, meta: &SnapshotMeta) {
+        self.part = Some(Name::of(meta));
+    }
+
+    /// Takes the pending actions, in order.
+    pub(crate) fn take_acts(&mut self) -> Vec<Act> {
+        core::mem::take(&mut self.acts)
+    }
+
+    /// Handles the replica's request for a snapshot above `above` from `from`. The replica repeats
+    /// the request, rotating through its peers.
+    pub(crate) fn wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if self.streamed.is_some() {
+            return;
+        }
+
+        let from = self.preparer(now).unwrap_or(from);
+        let silence = self.patience * SILENCES;
+        match &mut self.state {
+            State::Idle if self.retry.is_due(now) => {}
+            State::Asking { from: silent, until, .. } if *until <= now => {
+                if *silent == from {
+                    // Wait for the next peer in the rotation. Otherwise, if the rotation's period
+                    // matches the timeout, the unresponsive peer would be asked every time.
+                    self.state = State::Idle;
+                    return;
+                }
+            }
+            State::Pulling(pulling) if now.since(pulling.heard) >= silence => {
+                let wanted = Some(Name::of(&pulling.meta));
+                pulling.other = Some(from);
+                self.acts.push(Act::Send(from, SnapshotFrame::Ask { above, wanted }));
+                return;
+            }
+            State::Idle
+            | State::Asking { .. }
+            | State::Holding { .. }
+            | State::Pulling(_)
+            | State::Finishing { .. }
+            | State::Restoring { .. } => return,
+        }
+
+        self.state = State::Asking { from, above, until: now.after(self.patience) };
+        self.acts.push(Act::Send(from, SnapshotFrame::Ask { above, wanted: self.part }));
+    }
+
+    /// Handles a peer's offer. `is_welcome` returns whether the replica would install the snapshot.
+    pub(crate) fn offered(
+        &mut self,
+        from: ReplicaId,
+        meta: SnapshotMeta,
+        is_welcome: impl FnOnce(&SnapshotMeta) -> bool,
+        now: Time,
+    ) {
+        match &mut self.state {
+            State::Asking { from: asked, above, .. } => {
+                if *asked != from || meta.slot <= *above || !is_welcome(&meta) {
+                    return;
+                }
+            }
+            State::Pulling(pulling) if pulling.other == Some(from) => {
+                if pulling.meta == meta {
+                    pulling.begin_again(from, now);
+                    return self.pull(now);
+                }
+
+                // The original sender is unresponsive and this peer offers a different snapshot.
+                // Accept even an older one: replicas take snapshots independently, and the original
+                // sender may never return.
+                if !is_welcome(&meta) {
+                    return;
+                }
+                self.acts.push(Act::Abandon);
+            }
+            State::Idle
+            | State::Holding { .. }
+            | State::Pulling(_)
+            | State::Finishing { .. }
+            | State::Restoring { .. } => return,
+        }
+
+        self.part = Some(Name::of(&meta));
+        self.lacking.clear();
+        self.preparer = None;
+        self.acts.push(Act::Hold(meta.clone()));
+        self.state = State::Holding { from, meta, said: now };
+    }
+
+    fn preparer(&self, now: Time) -> Option<ReplicaId> {
+        self.preparer.filter(|(_, until)| now < *until).map(|(peer, _)| peer)
+    }
+
+    /// Handles a peer's reply that it makes an image. Further requests go to that peer alone, once
+    /// the others have had their turn to resume a partial download.
+    pub(crate) fn preparing(&mut self, from: ReplicaId, now: Time) {
+        if matches!(self.state, State::Asking { from: asked, .. } if asked == from) {
+            self.state = State::Idle;
+        } else if !matches!(&self.state, State::Pulling(pulling) if pulling.other == Some(from)) {
+            return;
+        }
+
+        if self.part.is_none() || !self.lacking.insert(from) {
+            self.preparer = Some((from, now.after(self.patience * SILENCES)));
+        }
+    }
+
+    /// Handles a peer's reply that it has no snapshot to offer.
+    pub(crate) fn refused(&mut self, from: ReplicaId) {
+        self.preparer.take_if(|(preparer, _)| *preparer == from);
+        if matches!(self.state, State::Asking { from: asked, .. } if asked == from) {
+            self.state = State::Idle;
+        }
+    }
+
+    /// Handles a peer's reply that the snapshot is no longer available.
+    pub(crate) fn gone(&mut self, from: ReplicaId, name: Name) {
+        if let State::Pulling(pulling) = &self.state
+            && pulling.from == from
+            && Name::of(&pulling.meta) == name
+        {
+            self.acts.push(Act::Abandon);
+            self.state = State::Idle;
+        }
+    }
+
+    /// Handles the loss of the link to `peer`.
+    pub(crate) fn on_down(&mut self, peer: ReplicaId) {
+        self.preparer.take_if(|(preparer, _)| *preparer == peer);
+        match &mut self.state {
+            State::Asking { from, .. } if *from == peer => self.state = State::Idle,
+            // Expire the timeouts, so that another peer, or this one after reconnecting, can resume
+            // at once.
+            State::Pulling(pulling) if pulling.from == peer => {
+                // No other peer can continue a view, so its sender gets time to reconnect.
+                if self.streamed.is_none() {
+                    pulling.heard = Time::from_nanos(0);
+                }
+                for (_, asked) in pulling.on_way.values_mut() {
+                    *asked = Time::from_nanos(0);
+                }
+            }
+            State::Idle
+            | State::Asking { .. }
+            | State::Holding { .. }
+            | State::Pulling(_)
+            | State::Finishing { .. }
+            | State::Restoring { .. } => {}
+        }
+    }
+
+    /// Starts downloading after the store reports that it already has `held` bytes.
+    pub(crate) fn began(&mut self, name: Name, held: u64, now: Time) {
+        let State::Holding { from, meta, .. } = &self.state else { return };
+        if Name::of(meta) != name {
+            return;
+        }
+
+        self.state = State::Pulling(Pulling {
+            from: *from,
+            meta: meta.clone(),
+            held,
+            given: held,
+            asked: held,
+            on_way: BTreeMap::new(),
+            early: BTreeMap::new(),
+            heard: now,
+            other: None,
+        });
+        self.write();
+        self.pull(now);
+    }
+
+    /// Handles a completed write, after which the store has `held` bytes.
+    pub(crate) fn written(&mut self, name: Name, held: u64, now: Time) {
+        if let State::Pulling(pulling) = &mut self.state
+            && Name::of(&pulling.meta) == name
+        {
+            pulling.held = held;
+            self.write();
+            self.pull(now);
+        }
+    }
+
+    /// Handles a received chunk.
+    pub(crate) fn chunk(&mut self, name: Name, offset: u64, bytes: Bytes, now: Time) {
+        let State::Pulling(pulling) = &mut self.state else { return };
+        let Some((expected, _)) = pulling.on_way.get(&offset).copied() else { return };
+        if Name::of(&pulling.meta) != name || !(1..=expected).contains(&bytes.len()) {
+            return;
+        }
+
+        pulling.on_way.remove(&offset);
+        if bytes.len() < expected {
+            // The sender uses a smaller chunk size. Request the remainder at once.
+            let rest = (expected - bytes.len(), Time::from_nanos(0));
+            pulling.on_way.insert(offset + bytes.len() as u64, rest);
+        }
+
+        pulling.early.insert(offset, bytes);
+        pulling.heard = now;
+        self.write();
+        self.pull(now);
+    }
+
+    /// Passes the next chunk to an idle store, or finishes the snapshot if it is complete.
+    fn write(&mut self) {
+        let State::Pulling(pulling) = &mut self.state else { return };
+        if pulling.held < pulling.given {
+            return;
+        }
+
+        if pulling.held >= pulling.meta.bytes {
+            let from = pulling.from;
+            let meta = pulling.meta.clone();
+            self.acts.push(Act::Finish(meta.clone()));
+            self.state = State::Finishing { from, meta };
+            return;
+        }
+
+        if let Some(bytes) = pulling.early.remove(&pulling.given) {
+            pulling.given += bytes.len() as u64;
+            self.acts.push(Act::Write(bytes));
+        }
+    }
+
+    /// Retries timed-out requests and requests further chunks.
+    fn pull(&mut self, now: Time) {
+        let patience = self.patience;
+        let chunk_bytes_max = if self.streamed.is_some() { CHUNK_BYTES_MAX } else { usize::MAX };
+        let chunk_bytes = self.chunk_bytes.min(chunk_bytes_max);
+        let weight = if self.is_applying { WEIGHT_BESIDE_LOG } else { 1 };
+        let State::Pulling(pulling) = &mut self.state else { return };
+
+        let name = Name::of(&pulling.meta);
+        let mut ask = |offset, len: usize| {
+            let len = u32::try_from(len).expect("a chunk is far below 4 GiB");
+            let read = SnapshotFrame::Read { name, offset, len };
+            self.acts.push(Act::Send(pulling.from, read));
+        };
+        for (offset, (len, asked)) in &mut pulling.on_way {
+            if now.since(*asked) >= patience {
+                *asked = now;
+                ask(*offset, *len);
+            }
+        }
+
+        if self.pace.is_booked() && pulling.on_way.is_empty() {
+            // The sender is silent only because other groups are using the rate.
+            pulling.heard = now;
+        }
+
+        while pulling.asked < pulling.meta.bytes
+            && pulling.on_way.len() + pulling.early.len() < CHUNKS_MAX
+            && self.pace.is_free(now)
+        {
+            let left = pulling.meta.bytes - pulling.asked;
+            let len = left.min(chunk_bytes as u64) as usize;
+            if !self.pace.book(len * weight, now) {
+                break;
+            }
+            pulling.on_way.insert(pulling.asked, (len, now));
+            ask(pulling.asked, len);
+            pulling.asked += len as u64;
+            self.pace.pass(len * weight, now);
+        }
+    }
+
+    /// Handles the result of [`Act::Finish`]. After a failure the download cannot be resumed.
+    pub(crate) fn finished(&mut self, name: Name, is_durable: bool, now: Time) {
+        if let State::Finishing { from, meta } = &self.state
+            && Name::of(meta) == name
+        {
+            let from = *from;
+            let meta = meta.clone();
+            self.part = None;
+            self.state = State::Idle;
+
+            if is_durable {
+                self.retry.succeeded();
+                self.acts.push(Act::Restore(meta.clone()));
+                self.state = State::Restoring { from, meta };
+            } else {
+                self.retry.failed(now);
+            }
+        }
+    }
+
+    /// Handles a store failure by backing off. The next attempt may have to start from the
+    /// beginning.
+    pub(crate) fn failed(&mut self, name: Name, now: Time) {
+        let (State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. })) = &self.state
+        else {
+            return;
+        };
+
+        if Name::of(meta) == name {
+            self.acts.push(Act::Abandon);
+            self.state = State::Idle;
+            self.retry.failed(now);
+        }
+    }
+
+    /// Gives up the download, if there is one. Returns false if it is complete, and so will be
+    /// installed.
+    pub(crate) fn cancel(&mut self) -> bool {
+        match self.state {
+            State::Finishing { .. } | State::Restoring { .. } => return false,
+            State::Holding { .. } | State::Pulling(_) => self.acts.push(Act::Abandon),
+            State::Idle | State::Asking { .. } => {}
+        }
+        self.state = State::Idle;
+        true
+    }
+
+    /// Records that the snapshot was installed or was no longer needed.
+    pub(crate) fn restored(&mut self) {
+        if matches!(self.state, State::Restoring { .. }) {
+            self.state = State::Idle;
+        }
+    }
+
+    /// Runs the timers, and cancels the download if the replica has committed the snapshot's slot
+    /// meanwhile. Otherwise the download could hang: the sender may never answer, and a replica
+    /// that has caught up no longer asks for a snapshot from another peer.
+    pub(crate) fn tend(&mut self, committed: Slot, applied: Slot, now: Time) {
+        if self.streamed.is_some() {
+            return self.tend_copy(now);
+        }
+
+        self.is_applying = applied < committed;
+        if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
+            && meta.slot <= committed
+        {
+            self.acts.push(Act::Abandon);
+            self.state = State::Idle;
+        }
+
+        if let State::Holding { from, meta, said } = &mut self.state
+            && now.since(*said) >= self.patience
+        {
+            // Keep the sender's session alive: checking a partial image can take the store minutes.
+            *said = now;
+            let wanted = Some(Name::of(meta));
+            self.acts.push(Act::Send(*from, SnapshotFrame::Ask { above: committed, wanted }));
+        }
+        self.pull(now);
+    }
+
+    /// Returns when `tend` should next be called.
+    pub(crate) fn wake_at(&self) -> Option<Time> {
+        if let State::Holding { said, .. } = &self.state {
+            return Some(said.after(self.patience));
+        }
+
+        let State::Pulling(pulling) = &self.state else { return None };
+        let again = pulling.on_way.values().map(|(_, asked)| asked.after(self.patience)).min();
+        let more = pulling.asked < pulling.meta.bytes
+            && pulling.on_way.len() + pulling.early.len() < CHUNKS_MAX;
+        let next = more.then(|| self.pace.free_at());
+        again.into_iter().chain(next).min()
+    }
+
+    /// Returns whether a snapshot is being downloaded or installed, or an offer is expected.
+    pub(crate) fn is_active(&self, now: Time) -> bool {
+        matches!(self.state, State::Asking { until, .. } if now < until)
+            || self.preparer(now).is_some()
+            || self.status().is_some()
+    }
+
+    /// Returns whether the sender has stopped answering, and no other peer is making an image.
+    pub(crate) fn is_stalled(&self, now: Time) -> bool {
+        let State::Pulling(pulling) = &self.state else { return false };
+        now.since(pulling.heard) >= self.patience * SILENCES && self.preparer(now).is_none()
+    }
+
+    /// Returns the progress of the download, if there is one.
+    pub(crate) fn status(&self) -> Option<Receiving> {
+        let (from, meta, held) = match &self.state {
+            State::Idle | State::Asking { .. } => return None,
+            State::Holding { from, meta, .. } => (from, meta, 0),
+            State::Pulling(pulling) => (&pulling.from, &pulling.meta, pulling.held),
+            State::Finishing { from, meta } | State::Restoring { from, meta } => {
+                (from, meta, meta.bytes)
+            }
+        };
+
+        let from = *from;
+        let slot = meta.slot;
+        let estimate = self.streamed.as_ref().filter(|_| meta.bytes == u64::MAX);
+        let bytes = estimate.map_or(meta.bytes, |streamed| streamed.state_bytes.max(held));
+        Some(Receiving { from, slot, held_bytes: held, bytes })
+    }
+}
+
+impl Pulling {
+    /// Switches to `from` and marks all requests in flight for retry.
+    fn begin_again(&mut self, from: ReplicaId, now: Time) {
+        self.from = from;
+        self.other = None;
+        self.heard = now;
+        for (_, asked) in self.on_way.values_mut() {
+            *asked = Time::from_nanos(0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use super::*;
+    use crate::runtime::snapshot::tests::meta;
+
+    const ONE: ReplicaId = ReplicaId::new(1);
+    const TWO: ReplicaId = ReplicaId::new(2);
+    const PATIENCE: Duration = Duration::from_millis(100);
+
+    fn at(millis: u64) -> Time {
+        Time::from_nanos((1000 + millis) * 1_000_000)
+    }
+
+    fn receiver() -> Receiver {
+        Receiver::new(10, 1 << 40, PATIENCE)
+    }
+
+    /// Returns a receiver that is downloading `meta` from peer 1 and already has `held` bytes.
+    fn pulling(meta: &SnapshotMeta, held: u64) -> Receiver {
+        let mut receiver = receiver();
+        receiver.wanted(ONE, Slot::new(2), at(0));
+        let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: None };
+        assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
+
+        receiver.offered(ONE, meta.clone(), |_| true, at(0));
+        assert_eq!(receiver.take_acts(), [Act::Hold(meta.clone())]);
+        receiver.began(Name::of(meta), held, at(0));
+        receiver
+    }
+
+    fn read(to: ReplicaId, meta: &SnapshotMeta, offset: u64, len: u32) -> Act {
+        Act::Send(to, SnapshotFrame::Read { name: Name::of(meta), offset, len })
+    }
+
+    fn bytes(len: usize) -> Bytes {
+        Bytes::from(vec![7; len])
+    }
+
+    #[test]
+    fn writes_reordered_chunks_in_order_and_once() {
+        let meta = meta(9, 45);
+        let name = Name::of(&meta);
+        let mut receiver = pulling(&meta, 0);
+        let four = [0, 10, 20, 30].map(|offset| read(ONE, &meta, offset, 10));
+        assert_eq!(receiver.take_acts(), four, "four chunks are in flight");
+
+        receiver.chunk(name, 10, bytes(10), at(1));
+        receiver.chunk(name, 40, bytes(5), at(1));
+        receiver.chunk(name, 0, bytes(11), at(1));
+        receiver.chunk(name, 0, bytes(0), at(1));
+        receiver.chunk(Name { slot: Slot::new(8), ..name }, 0, bytes(10), at(1));
+        assert_eq!(
+            receiver.take_acts(),
+            [],
+            "out of order, unrequested, too long, empty, wrong snapshot"
+        );
+
+        receiver.chunk(name, 0, bytes(10), at(1));
+        assert_eq!(receiver.take_acts(), [Act::Write(bytes(10)), read(ONE, &meta, 40, 5)]);
+        receiver.chunk(name, 0, bytes(10), at(1));
+        receiver.chunk(name, 20, bytes(10), at(1));
+        assert_eq!(receiver.take_acts(), [], "the store writes one at a time");
+
+        let mut held = 0;
+        let mut written = vec![10];
+        receiver.chunk(name, 30, bytes(10), at(2));
+        receiver.chunk(name, 40, bytes(5), at(2));
+
+        loop {
+            held += written.last().unwrap();
+            receiver.written(name, held, at(3));
+            match &receiver.take_acts()[..] {
+                [Act::Write(bytes)] => written.push(bytes.len() as u64),
+                [Act::Finish(finished)] => break assert_eq!(*finished, meta),
+                other => panic!("{other:?}"),
+            }
+        }
+
+        assert_eq!(written, [10, 10, 10, 10, 5]);
+        receiver.finished(name, true, at(3));
+        assert_eq!(receiver.take_acts(), [Act::Restore(meta.clone())]);
+
+        receiver.wanted(TWO, Slot::new(2), at(4));
+        assert_eq!(receiver.take_acts(), [], "one at a time");
+        receiver.restored();
+        assert_eq!(receiver.status(), None);
+    }
+
+    #[test]
+    fn retries_missing_chunks_then_switches_peer() {
+        let meta = meta(9, 30);
+        let mut receiver = pulling(&meta, 15);
+        let two = |from| [read(from, &meta, 15, 10), read(from, &meta, 25, 5)];
+        assert_eq!(receiver.take_acts(), two(ONE), "stored bytes are not fetched again");
+        assert_eq!(receiver.wake_at(), Some(at(100)));
+        receiver.tend(Slot::new(8), Slot::new(8), at(99));
+        assert_eq!(receiver.take_acts(), []);
+
+        receiver.tend(Slot::new(8), Slot::new(8), at(100));
+        assert_eq!(receiver.take_acts(), two(ONE));
+        receiver.wanted(TWO, Slot::new(2), at(299));
+        assert_eq!(receiver.take_acts(), [], "the first peer has not timed out yet");
+        receiver.wanted(TWO, Slot::new(2), at(300));
+
+        let wanted = Some(Name::of(&meta));
+        let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted };
+        assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
+        receiver.offered(TWO, meta.clone(), |_| true, at(301));
+        assert_eq!(receiver.take_acts(), two(TWO), "the second peer resumes the same snapshot");
+    }
+
+    /// The replica rotates through three peers, and returns to each just as the request to that
+    /// peer times out.
+    #[test]
+    fn skips_unresponsive_peer_in_rotation() {
+        let three = ReplicaId::new(3);
+        let mut receiver = receiver();
+        let mut asked = Vec::new();
+        for (turn, peer) in [ONE, TWO, three].into_iter().cycle().take(12).enumerate() {
+            receiver.wanted(peer, Slot::new(2), at(turn as u64 * 40));
+            for act in receiver.take_acts() {
+                let Act::Send(to, SnapshotFrame::Ask { .. }) = act else { panic!("{act:?}") };
+                asked.push(to);
+            }
+        }
+        assert_eq!(asked, [ONE, TWO, three]);
+    }
+
+    /// The receiver switches snapshots only when the current one becomes unavailable (r36 and p27
+    /// in tests/docs/coverage.toml).
+    #[test]
+    fn switches_snapshot_only_when_current_is_unavailable() {
+        let old = meta(9, 30);
+        let new = meta(12, 30);
+        let mut receiver = pulling(&old, 0);
+        receiver.take_acts();
+        receiver.offered(TWO, new.clone(), |_| true, at(1));
+        receiver.offered(ONE, new.clone(), |_| true, at(1));
+        assert_eq!(receiver.take_acts(), [], "the old snapshot is still available");
+        receiver.gone(TWO, Name::of(&old));
+        receiver.gone(ONE, Name::of(&new));
+        assert_eq!(receiver.take_acts(), []);
+        receiver.gone(ONE, Name::of(&old));
+        assert_eq!(receiver.take_acts(), [Act::Abandon]);
+        receiver.wanted(TWO, Slot::new(2), at(2));
+        let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: Some(Name::of(&old)) };
+        assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
+        receiver.offered(TWO, new.clone(), |_| false, at(3));
+        assert_eq!(receiver.take_acts(), [], "the replica rejects the snapshot");
+        receiver.offered(TWO, new.clone(), |_| true, at(3));
+        assert_eq!(receiver.take_acts(), [Act::Hold(new.clone())]);
+
+        let mut silent = pulling(&old, 0);
+        silent.on_down(ONE);
+        silent.wanted(TWO, Slot::new(2), at(4));
+        silent.take_acts();
+        silent.offered(TWO, new.clone(), |_| true, at(5));
+        assert_eq!(silent.take_acts(), [Act::Abandon, Act::Hold(new.clone())]);
+
+        // The only peer with the newest snapshot never returns, so an older one must be accepted.
+        let mut bereft = pulling(&new, 20);
+        bereft.on_down(ONE);
+        bereft.wanted(TWO, Slot::new(2), at(4));
+        bereft.take_acts();
+        bereft.offered(TWO, old.clone(), |_| false, at(5));
+        assert_eq!(bereft.take_acts(), [], "an already committed slot is not fetched");
+        bereft.offered(TWO, old.clone(), |_| true, at(5));
+        assert_eq!(bereft.take_acts(), [Act::Abandon, Act::Hold(old)]);
+    }
+
+    /// Short chunks must advance the download, or the same range is requested forever.
+    #[test]
+    fn requests_remainder_of_short_chunk() {
+        let meta = meta(9, 10);
+        let name = Name::of(&meta);
+        let mut receiver = pulling(&meta, 0);
+        assert_eq!(receiver.take_acts(), [read(ONE, &meta, 0, 10)]);
+        receiver.chunk(name, 0, bytes(4), at(1));
+        assert_eq!(receiver.take_acts(), [Act::Write(bytes(4)), read(ONE, &meta, 4, 6)]);
+
+        receiver.written(name, 4, at(2));
+        receiver.chunk(name, 4, bytes(4), at(3));
+        assert_eq!(receiver.take_acts(), [Act::Write(bytes(4)), read(ONE, &meta, 8, 2)]);
+
+        receiver.written(name, 8, at(4));
+        receiver.chunk(name, 8, bytes(2), at(5));
+        assert_eq!(receiver.take_acts(), [Act::Write(bytes(2))]);
+        receiver.written(name, 10, at(6));
+        assert_eq!(receiver.take_acts(), [Act::Finish(meta)]);
+    }
+
+    /// Checking a large partial image after a restart can outlast the sender's session, which would
+    /// waste the partial image.
+    #[test]
+    fn keeps_sender_session_alive_while_checking_partial_image() {
+        let meta = meta(9, 30);
+        let mut receiver = receiver();
+        receiver.wanted(ONE, Slot::new(2), at(0));
+        receiver.offered(ONE, meta.clone(), |_| true, at(1));
+        receiver.take_acts();
+        receiver.tend(Slot::new(3), Slot::new(3), at(100));
+        assert_eq!((receiver.take_acts(), receiver.wake_at()), (Vec::new(), Some(at(101))));
+        receiver.tend(Slot::new(3), Slot::new(3), at(101));
+
+        let wanted = Some(Name::of(&meta));
+        let ask = SnapshotFrame::Ask { above: Slot::new(3), wanted };
+        assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
+        receiver.offered(ONE, meta, |_| true, at(102));
+        assert_eq!(receiver.take_acts(), [], "a repeated offer is ignored");
+    }
+
+    /// The sender disappears and another peer's log fills the gap, so the replica stops asking.
+    #[test]
+    fn cancels_download_once_slot_is_committed() {
+        let meta = meta(9, 30);
+        let mut receiver = pulling(&meta, 0);
+        receiver.take_acts();
+        receiver.tend(Slot::new(8), Slot::new(8), at(1));
+        assert_eq!(receiver.take_acts(), []);
+
+        receiver.tend(Slot::new(9), Slot::new(9), at(200));
+        assert_eq!(receiver.take_acts(), [Act::Abandon]);
+        assert_eq!((receiver.status(), receiver.wake_at()), (None, None));
+    }
+
+    /// On two cores, applying the log during a full-speed download delays heartbeats.
+    #[test]
+    fn throttles_download_while_applying_log() {
+        let meta = meta(9, 100);
+        let mut receiver = Receiver::new(10, 1_000, Duration::from_secs(1));
+        receiver.wanted(ONE, Slot::new(2), at(0));
+        receiver.offered(ONE, meta.clone(), |_| true, at(0));
+        receiver.began(Name::of(&meta), 0, at(0));
+        assert_eq!(receiver.wake_at(), Some(at(10)));
+
+        receiver.tend(Slot::new(8), Slot::new(7), at(10));
+        assert_eq!(receiver.wake_at(), Some(at(50)), "a quarter of its rate");
+        receiver.tend(Slot::new(8), Slot::new(8), at(50));
+        assert_eq!(receiver.wake_at(), Some(at(60)));
+    }
+
+    #[test]
+    fn asks_next_peer_after_refusal_or_timeout() {
+        let mut receiver = receiver();
+        receiver.holds(&meta(5, 10));
+
+        let ask = |to| {
+            let wanted = Some(Name::of(&meta(5, 10)));
+            Act::Send(to, SnapshotFrame::Ask { above: Slot::new(2), wanted })
+        };
+        receiver.wanted(ONE, Slot::new(2), at(0));
+        assert_eq!(receiver.take_acts(), [ask(ONE)], "asks for the partly stored snapshot");
+
+        receiver.wanted(TWO, Slot::new(2), at(50));
+        assert_eq!(receiver.take_acts(), []);
+        receiver.refused(TWO);
+        receiver.wanted(TWO, Slot::new(2), at(50));
+        assert_eq!(receiver.take_acts(), []);
+
+        receiver.refused(ONE);
+        receiver.wanted(TWO, Slot::new(2), at(50));
+        assert_eq!(receiver.take_acts(), [ask(TWO)]);
+
+        receiver.offered(TWO, meta(2, 10), |_| true, at(51));
+        assert_eq!(receiver.take_acts(), [], "the offered snapshot is too old");
+        receiver.wanted(ONE, Slot::new(2), at(150));
+        assert_eq!(receiver.take_acts(), [ask(ONE)]);
+    }
+
+    #[test]
+    fn restarts_download_after_failed_finish() {
+        let meta = meta(9, 10);
+        let mut receiver = pulling(&meta, 10);
+        assert_eq!(
+            receiver.take_acts(),
+            [Act::Finish(meta.clone())],
+            "the image is already complete"
+        );
+        receiver.finished(Name::of(&meta), false, at(0));
+        assert_eq!(receiver.take_acts(), []);
+
+        receiver.wanted(ONE, Slot::new(2), at(99));
+        assert_eq!(receiver.take_acts(), [], "the receiver is backing off");
+        receiver.wanted(ONE, Slot::new(2), at(100));
+
+        let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: None };
+        assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
+    }
+
+    /// Without backoff, a receiver with a full disk would download the image over and over.
+    #[test]
+    fn store_failures_back_off_exponentially() {
+        let meta = meta(9, 30);
+        let name = Name::of(&meta);
+        let mut receiver = receiver();
+        let mut fetched = Vec::new();
+        let mut now = 0;
+        while now < 3200 {
+            receiver.wanted(ONE, Slot::new(2), at(now));
+            if !receiver.take_acts().is_empty() {
+                fetched.push(now);
+                receiver.offered(ONE, meta.clone(), |_| true, at(now));
+                if fetched.len() % 2 == 0 {
+                    receiver.began(name, 0, at(now));
+                }
+                receiver.failed(name, at(now));
+                assert_eq!(receiver.take_acts().last(), Some(&Act::Abandon));
+            }
+            now += 10;
+        }
+        assert_eq!(fetched, [0, 100, 300, 700, 1500, 3100]);
+    }
+
+    #[test]
+    fn only_one_peer_is_asked_twice_to_prepare_an_image() {
+        for (has_part, expected) in [(false, [1, 1, 1, 1]), (true, [1, 2, 1, 1])] {
+            let mut receiver = Receiver::new(100, u64::MAX, Duration::from_secs(1));
+            if has_part {
+                receiver.holds(&meta(9, 1000));
+            }
+
+            let asked = [1, 2, 1, 2].map(|next| {
+                receiver.wanted(ReplicaId::new(next), Slot::ZERO, Time::ZERO);
+                let [Act::Send(peer, _)] = receiver.take_acts()[..] else { panic!("no request") };
+                receiver.preparing(peer, Time::ZERO);
+                peer.number()
+            });
+            assert_eq!(asked, expected);
+        }
+    }
+}

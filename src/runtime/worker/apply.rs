@@ -1,0 +1,370 @@
+//! The apply task: passes chosen values to the state machine and replies to clients.
+//!
+//! It owns the state machine, the session table and the waiting list.
+//!
+//! # Invariants
+//!
+//! - Slots are applied in order, once per incarnation. Slots that the state machine already
+//!   includes are skipped, and a snapshot is restored at its place in that order.
+//! - An undecodable command or a panic of the state machine, except in a query, stops the node
+//!   before anything else is applied, unless new tables get a peer's copy of a later slot.
+//! - A client gets its reply only after the state machine has returned.
+//! - Requests time out even while the state machine is working, as long as it yields.
+
+mod audit;
+mod copies;
+mod damage;
+mod images;
+mod inbox;
+mod memory;
+mod records;
+mod repair;
+mod replies;
+mod rerun;
+mod sync;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use futures::FutureExt;
+use paxos_core::ids::{ClientId, Slot};
+use paxos_core::session::SessionTable;
+use paxos_core::value::{Level, Value};
+use tokio::sync::mpsc;
+
+use self::audit::Auditee;
+pub(crate) use self::copies::{overwrite, sync_restored};
+pub(crate) use self::damage::Reopen;
+pub(crate) use self::images::restore_image;
+pub(crate) use self::inbox::SWEEP_INTERVAL;
+use self::inbox::{ApplyInbox, Sweeping, Work};
+use self::memory::StateMemory;
+use crate::base::audit::Marker;
+use crate::runtime::mailbox::{ApplyReceiver, SlotDigest, WorkerEvent};
+use crate::runtime::pipeline::session::RequestPosition;
+use crate::runtime::shared::Shared;
+use crate::runtime::snapshot::mark::Mark;
+use crate::runtime::wire::replay::{self, Stack};
+use crate::runtime::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
+use crate::types::codec::CommandCodec;
+use crate::types::error::{StopReason, panic_message};
+use crate::types::machine::{Batch, StateMachine};
+
+/// Called with the session table after each slot.
+pub(crate) type SessionObserver = Box<dyn FnMut(Slot, &SessionTable) + Send>;
+
+/// The state of the apply task.
+pub(crate) struct Applier<M: StateMachine> {
+    machine: M,
+    /// The state machine's own applied slot at startup, or after a copy. Zero while it is incomplete.
+    included: Slot,
+    /// Present if the state can be replaced in place.
+    pub(crate) mark: Option<Mark>,
+    reopen: Option<Arc<dyn Reopen<M>>>,
+    /// The work that waits for an incomplete state. The replica's apply window limits it.
+    parked: Vec<Work>,
+    pub(crate) dedup: Dedup,
+    /// Used only by the simulator.
+    pub(crate) observer: Option<SessionObserver>,
+    codec: Arc<dyn CommandCodec<M::Command>>,
+    client: ClientId,
+    applied: Slot,
+    /// The last skipped slot that the state machine has not been told about.
+    skipped: Option<Slot>,
+    inbox: ApplyInbox,
+    events_tx: mpsc::UnboundedSender<WorkerEvent>,
+    /// The session requests answered in the current batch.
+    finished: Vec<RequestPosition>,
+    /// Present if the node takes part in audits.
+    auditee: Option<Box<Auditee<M>>>,
+    /// The slot of the record that the replay is checked against, or zero.
+    recorded_slot: Slot,
+    memory: StateMemory,
+}
+
+impl<M: StateMachine> Applier<M> {
+    pub(crate) fn new(
+        machine: M,
+        session_state: SessionState,
+        codec: Arc<dyn CommandCodec<M::Command>>,
+        client: ClientId,
+        apply_rx: ApplyReceiver,
+        events_tx: mpsc::UnboundedSender<WorkerEvent>,
+        shared: Arc<Shared>,
+    ) -> Self {
+        let applied = shared.applied();
+        let inbox = ApplyInbox::new(apply_rx, shared);
+        let included = *inbox.shared.included.get_or_init(|| machine.applied());
+
+        inbox.shared.set_level(session_state.level);
+        let known = Level { machine: machine.level(), ..inbox.shared.known };
+        let dedup =
+            Dedup::new(session_state, known, codec.nesting_max(), Arc::clone(&inbox.shared.meters));
+
+        Self {
+            memory: StateMemory::new(&machine, &inbox.shared.meters.memory),
+            machine,
+            included,
+            mark: None,
+            reopen: None,
+            parked: Vec::new(),
+            dedup,
+            observer: None,
+            codec,
+            client,
+            applied,
+            skipped: None,
+            inbox,
+            events_tx,
+            finished: Vec::new(),
+            auditee: None,
+            recorded_slot: Slot::ZERO,
+        }
+    }
+
+    /// Stops the sweep timer whenever no request waits, so that an idle group has no timer.
+    pub(crate) fn sweep_only_while_needed(&mut self) {
+        self.inbox.sweeping = Sweeping::WhileNeeded;
+    }
+
+    /// Runs until the node stops or the state machine fails. Catches the panics that no individual
+    /// call catches, such as those of the codec and of [`StateMachine::skipped`].
+    pub(crate) async fn run(self) {
+        let events_tx = self.events_tx.clone();
+        if let Err(panic) = AssertUnwindSafe(self.work()).catch_unwind().await {
+            let what = format!("the state machine: {}", panic_message(panic.as_ref()));
+            // The driver may have stopped already.
+            let _ = events_tx.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+        }
+    }
+
+    async fn work(mut self) {
+        if self.applied > Slot::ZERO {
+            Box::pin(self.measure_state()).await;
+        }
+
+        while !self.inbox.ended {
+            // A sync may have ended during a query.
+            if self.inbox.work.is_empty() {
+                self.inbox.listen().await;
+            }
+            let applied = match self.apply_all().await {
+                Ok(()) if self.inbox.shared.is_damaged() => Box::pin(self.replace_machine()).await,
+                Ok(()) if !self.inbox.reads.is_empty() => self.answer_reads().await,
+                outcome => outcome,
+            };
+            if let Err(reason) = applied {
+                self.inbox.stop();
+                // The driver may have stopped already.
+                let _ = self.events_tx.send(WorkerEvent::Failed(reason));
+                break;
+            }
+        }
+
+        // The next incarnation may open the same files. No snapshot depends on the outcome.
+        let _ = self.await_sync().await;
+    }
+
+    async fn apply_all(&mut self) -> Result<(), StopReason> {
+        if self.inbox.work.is_empty() {
+            return Ok(());
+        }
+
+        while !self.inbox.shared.is_damaged()
+            && let Some(work) = self.inbox.work.pop_front()
+        {
+            match work {
+                // A snapshot restored in the meantime includes this slot.
+                Work::Value(slot, _) if slot <= self.applied => continue,
+                work @ (Work::Value(..) | Work::Sync) if self.inbox.shared.is_incomplete() => {
+                    self.parked.push(work);
+                }
+                Work::Value(slot, value) => {
+                    let outcome = self.apply_value(slot, &value).await;
+                    if let Err(reason) = self.unless_damaged(outcome) {
+                        Box::pin(self.replace_failed_replay(reason)).await?;
+                    }
+                }
+                Work::Image { above } => self.send_image(above).await?,
+                Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
+                Work::Measure => Box::pin(self.measure_state()).await,
+                Work::Sync => self.begin_sync()?,
+                Work::Synced(slot, result) => Box::pin(self.on_synced(slot, result)).await?,
+                Work::Restore(meta, image) => self.restore(meta, image).await?,
+                Work::Copy(job) => Box::pin(self.work_on_copy(*job)).await?,
+            }
+
+            self.inbox.release();
+            self.inbox.shared.set_applied(self.applied);
+            if !self.inbox.reads.is_empty() {
+                self.answer_reads().await?;
+            }
+
+            if !self.inbox.work.is_empty() {
+                // Under load, the backlog of an asynchronous state machine may never end.
+                if self.inbox.shared.events.receiver_count() > 0 {
+                    self.inbox.shared.announce_applied(self.applied);
+                }
+                self.inbox.check_sync().await;
+                self.inbox.yield_now().await;
+            }
+        }
+
+        self.report_skipped();
+        let shared = &self.inbox.shared;
+        shared.announce_applied(self.applied);
+
+        if core::mem::take(&mut self.inbox.wake) {
+            shared.wake();
+        }
+        Ok(())
+    }
+
+    async fn apply_value(&mut self, slot: Slot, value: &Value) -> Result<(), StopReason> {
+        assert_eq!(slot, self.applied.next(), "slots are applied in order");
+        match value {
+            Value::Noop | Value::Membership(_) => self.skip(slot),
+            Value::Batch(batch) => self.apply_batch(slot, batch).await?,
+        }
+
+        self.applied = slot;
+        if let Some(observer) = &mut self.observer {
+            observer(slot, self.dedup.table());
+        }
+
+        self.inbox.waiters.settle(slot);
+        if slot == self.recorded_slot {
+            Box::pin(self.check_replay()).await;
+        }
+        if slot.number().is_multiple_of(self.inbox.shared.digest_slots) {
+            self.send_digest()?;
+        }
+
+        if let Value::Batch(batch) = value
+            && Marker::fills(batch)
+        {
+            Box::pin(self.apply_markers(batch)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the state's digest to the driver, unless the state machine is ahead of the applied
+    /// slot or its replay is in doubt. Rule H1.
+    fn send_digest(&mut self) -> Result<(), StopReason> {
+        let slot = self.applied;
+        if slot < self.included || self.inbox.shared.replay_objection().is_some() {
+            return Ok(());
+        }
+
+        self.report_skipped();
+        let machine = AssertUnwindSafe(&self.machine);
+        let digest = catch_unwind(|| machine.digest()).map_err(|panic| {
+            let what = format!("in a digest: {}", panic_message(panic.as_ref()));
+            StopReason::Apply { slot, what }
+        })?;
+        if let Some(digest) = digest {
+            // The driver may have stopped already.
+            let _ = self.events_tx.send(WorkerEvent::Digest(SlotDigest { slot, digest }));
+        }
+        Ok(())
+    }
+
+    /// Deduplicates a batch's commands, and reports a raised level to the state machine. Rule U2.
+    fn decide(&mut self, slot: Slot, batch: &paxos_core::value::Batch) -> Result<(), StopReason> {
+        let before = self.dedup.level();
+        let known = Level { machine: self.machine.level(), ..self.inbox.shared.known };
+        self.dedup.decide(batch).map_err(|unsupported| match unsupported {
+            Unsupported::Kind(kind) => {
+                StopReason::Undecodable { slot, what: format!("command kind {kind:?}") }
+            }
+            Unsupported::CatalogEntry(what) => StopReason::Undecodable { slot, what },
+            Unsupported::Level(needed) => StopReason::Level { slot, needed, known },
+        })?;
+        self.inbox.shared.unapplied.record(slot, self.dedup.unapplied());
+
+        let level = self.dedup.level();
+        if level != before {
+            let mut machine = AssertUnwindSafe(&mut self.machine);
+            catch_unwind(move || machine.raised(level.machine)).map_err(|panic| {
+                let what = format!("as the log was raised: {}", panic_message(panic.as_ref()));
+                StopReason::Apply { slot, what }
+            })?;
+            self.inbox.shared.set_level(level);
+            tracing::info!(slot = slot.number(), %level, "the log was raised");
+        }
+        Ok(())
+    }
+
+    async fn apply_batch(
+        &mut self,
+        slot: Slot,
+        batch: &paxos_core::value::Batch,
+    ) -> Result<(), StopReason> {
+        let undecodable = |what| StopReason::Undecodable { slot, what };
+        self.decide(slot, batch)?;
+        if slot <= self.included {
+            return Ok(());
+        }
+
+        let mut commands = Vec::with_capacity(batch.commands().len());
+        // The number of commands in each group.
+        let mut groups = Vec::new();
+        let mut stack = Stack::Normal;
+        for (command, disposition) in batch.commands().iter().zip(self.dedup.dispositions()) {
+            if *disposition == Disposition::Apply {
+                let before = commands.len();
+                let decoded = replay::decode(&*self.codec, command, &mut commands);
+                stack = stack.max(decoded.map_err(|error| undecodable(error.to_string()))?);
+                groups.extend(command.is_group.then_some(commands.len() - before));
+            }
+        }
+
+        let count = commands.len();
+        let mut replies = Vec::new();
+        if count == 0 {
+            self.skip(slot);
+        } else {
+            self.report_skipped();
+            let meters = &self.inbox.shared.meters;
+            meters.commands_applied.add(count as u64);
+            let clock = batch.clock();
+            let batch = Batch { slot, clock, commands };
+            replies = self
+                .inbox
+                .drive(stack.run(self.machine.apply(batch)))
+                .await
+                .map_err(|what| StopReason::Apply { slot, what })?;
+            self.note_state_change();
+        }
+
+        // The replies may come from damaged files. Rule X6.
+        if self.inbox.shared.is_damaged() {
+            return Err(StopReason::Apply { slot, what: "its files are damaged".to_owned() });
+        }
+        if replies.len() != count {
+            let what = format!("{} replies to {count} commands", replies.len());
+            return Err(StopReason::Apply { slot, what });
+        }
+
+        // Publish the slot first, so that a client that gets a reply sees it as applied.
+        self.inbox.shared.set_applied(slot);
+        self.answer(slot, batch, replies, groups);
+        Ok(())
+    }
+
+    fn skip(&mut self, slot: Slot) {
+        // Slots that the state machine already includes need no notice.
+        self.skipped = Some(slot).filter(|slot| *slot > self.included);
+    }
+
+    fn report_skipped(&mut self) {
+        if let Some(slot) = self.skipped.take()
+            && !self.inbox.shared.is_damaged()
+        {
+            self.machine.skipped(slot);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! Exchanges a state machine whose files are damaged for an empty one, which then fetches a copy.
+//!
+//! # Invariants
+//!
+//! - From the damage until the exchange, all work waits, and the machine is not called (X6).
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use paxos_core::ids::Slot;
+
+use super::Applier;
+use super::inbox::Work;
+use crate::runtime::shared::Shared;
+use crate::types::error::StopReason;
+use crate::types::machine::StateMachine;
+
+/// The owner of a state machine's directory.
+#[async_trait]
+pub(crate) trait Reopen<M>: Send + Sync {
+    /// Returns whether the node starts with damaged files.
+    fn is_needed(&self) -> bool;
+
+    /// Reports the error of a sync, if it means damage.
+    async fn report_damage(&self, error: Arc<io::Error>);
+
+    /// Waits until the files may be deleted. Cancel safe.
+    async fn until_allowed(&self);
+
+    /// Opens an empty machine elsewhere, so that the damaged one can be dropped.
+    async fn open_stand_in(&self) -> io::Result<M>;
+
+    /// Drops a machine, deletes the damaged files, and opens another in their place.
+    async fn reopen(&self, damaged: M) -> io::Result<M>;
+
+    async fn finish(&self, stand_in: M, node: &Shared);
+}
+
+impl<M: StateMachine> Applier<M> {
+    pub(crate) fn reopen_with(&mut self, reopen: Arc<dyn Reopen<M>>) {
+        self.inbox.shared.set_damaged(reopen.is_needed());
+        self.reopen = Some(reopen);
+    }
+
+    /// Ignores the failure of a batch if the state machine has reported damage. The copy will include
+    /// its slot.
+    pub(super) fn unless_damaged(&self, outcome: Result<(), StopReason>) -> Result<(), StopReason> {
+        match outcome {
+            Err(StopReason::Apply { .. }) if self.inbox.shared.is_damaged() => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    /// Leaves a sync that has met damage to the next machine.
+    pub(super) async fn after_failed_sync(&mut self, reason: StopReason) -> Result<(), StopReason> {
+        if let (StopReason::SyncState { error, .. }, Some(reopen)) = (&reason, &self.reopen) {
+            reopen.report_damage(Arc::clone(error)).await;
+        }
+        if !self.inbox.shared.is_damaged() {
+            return Err(reason);
+        }
+
+        self.inbox.work.push_front(Work::Sync);
+        Ok(())
+    }
+
+    /// Returns when the state is empty and incomplete, or the node has stopped.
+    pub(super) async fn replace_machine(&mut self) -> Result<(), StopReason> {
+        let reopen = self.reopen.clone().expect("only a state in a managed directory is damaged");
+        while !self.inbox.ended {
+            tokio::select! {
+                biased;
+                () = reopen.until_allowed(), if self.inbox.sync.is_none() => break,
+                () = self.inbox.listen() => {}
+            }
+        }
+        if self.inbox.ended {
+            return Ok(());
+        }
+
+        // The driver still waits for a sync, which the new machine will make.
+        for work in self.inbox.work.iter_mut().filter(|work| matches!(work, Work::Synced(..))) {
+            *work = Work::Sync;
+        }
+
+        let stand_in = self.open_machine(reopen.open_stand_in()).await?;
+        self.write_mark(Some(self.applied)).await?;
+        let damaged = core::mem::replace(&mut self.machine, stand_in);
+        let empty = self.open_machine(reopen.reopen(damaged)).await?;
+        let stand_in = core::mem::replace(&mut self.machine, empty);
+
+        self.audit_new_machine();
+        self.included = Slot::ZERO;
+        self.skipped = None;
+        let shared = &self.inbox.shared;
+        shared.set_incomplete(true);
+        shared.set_damaged(false);
+        reopen.finish(stand_in, shared).await;
+        Ok(())
+    }
+
+    async fn open_machine(
+        &mut self,
+        opening: impl Future<Output = io::Result<M>>,
+    ) -> Result<M, StopReason> {
+        let opened = self.inbox.drive(opening).await;
+        opened.and_then(|opened| opened.map_err(|error| error.to_string())).map_err(|cause| {
+            let what = format!("cannot replace the damaged files: {cause}");
+            StopReason::Restore { slot: self.applied, what }
+        })
+    }
+}

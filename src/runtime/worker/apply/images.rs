@@ -1,0 +1,117 @@
+//! Makes images of the state machine for snapshots, and restores it from them.
+
+use paxos_core::ids::Slot;
+use paxos_core::session::Bounds;
+use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::value::Level;
+
+use super::Applier;
+use crate::runtime::mailbox::{Image, ImageResult, WorkerEvent};
+use crate::runtime::snapshot::image;
+use crate::runtime::worker::dedup::SessionState;
+use crate::types::error::StopReason;
+use crate::types::machine::{SnapshotError, StateMachine};
+
+/// Restores the state machine from an image, unless it already includes it, and returns the image's
+/// session state. Rule U2.
+pub(crate) async fn restore_image<M: StateMachine>(
+    machine: &mut M,
+    included: Slot,
+    meta: &SnapshotMeta,
+    image: Image,
+    bounds: Bounds,
+) -> Result<SessionState, SnapshotError> {
+    let (head, rest) = image::open(image.0, meta).await?;
+    head.check_level(machine.level())?;
+
+    let (catalog_image, _) = head.split()?;
+    let table = head.table(bounds)?;
+    if meta.slot > included {
+        machine.restore(meta.slot, rest).await?;
+    }
+
+    if head.level != Level::default() {
+        machine.raised(head.level.machine);
+    }
+    Ok(SessionState { table, level: head.level, catalog_image })
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Sends an image of the current state to the driver.
+    pub(super) async fn send_image(&mut self, above: Slot) -> Result<(), StopReason> {
+        let result = self.image(above).await?;
+        // The driver may have stopped already.
+        let _ = self.events_tx.send(WorkerEvent::Image(result));
+        Ok(())
+    }
+
+    /// Makes an image of the current state, if the applied slot is above this one.
+    pub(super) async fn image(&mut self, above: Slot) -> Result<ImageResult, StopReason> {
+        self.report_skipped();
+        let slot = self.applied;
+        let result = if slot <= above {
+            ImageResult::Unchanged
+        } else if self.inbox.shared.is_incomplete() {
+            ImageResult::Nothing("the state is incomplete".to_owned())
+        } else if slot < self.included {
+            ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
+        } else if let Some(objection) = self.inbox.shared.replay_objection() {
+            ImageResult::Nothing(objection.to_owned())
+        } else if let Err(error) = self.store_standing().await {
+            ImageResult::Nothing(error)
+        } else {
+            let image = self.inbox.drive(self.machine.snapshot()).await;
+            let what = |what| StopReason::Apply { slot, what: format!("in a snapshot: {what}") };
+            match image.map_err(what)? {
+                Ok(image) => ImageResult::Image(
+                    self.dedup.head(slot).map_err(|what| StopReason::Apply { slot, what })?,
+                    Image(image),
+                ),
+                Err(error) => ImageResult::Nothing(error.to_string()),
+            }
+        };
+        Ok(result)
+    }
+
+    /// Restores a snapshot, unless its slots are already applied.
+    pub(super) async fn restore(
+        &mut self,
+        meta: SnapshotMeta,
+        mut image: Image,
+    ) -> Result<(), StopReason> {
+        let slot = meta.slot;
+        if slot > self.applied {
+            self.await_sync().await?;
+            let is_incomplete = self.inbox.shared.is_incomplete();
+            if is_incomplete && slot > self.included {
+                image = Box::pin(self.overwrite_from(&meta, image)).await?;
+            }
+
+            let failed = |what: String| StopReason::Restore { slot, what };
+            let bounds = self.dedup.table().bounds();
+            let restored = restore_image(&mut self.machine, self.included, &meta, image, bounds);
+            let session_state = self.inbox.drive(restored).await.map_err(failed)?;
+            let restored = session_state.and_then(|state| self.dedup.restore(state));
+            restored.map_err(|error| failed(error.to_string()))?;
+            self.inbox.shared.set_level(self.dedup.level());
+            self.applied = slot;
+            // The restored state includes the skipped slots.
+            self.skipped = None;
+            self.inbox.waiters.skip(slot);
+            self.inbox.shared.unapplied.forget_through(slot);
+            self.note_state_change();
+            self.note_restored().await;
+            if is_incomplete {
+                Box::pin(self.mark_complete()).await?;
+            }
+
+            if let Some(observer) = &mut self.observer {
+                observer(slot, self.dedup.table());
+            }
+        }
+
+        // The driver may have stopped already.
+        let _ = self.events_tx.send(WorkerEvent::Restored(meta));
+        Ok(())
+    }
+}

@@ -1,0 +1,371 @@
+//! The apply task's inputs: messages from the driver, waiting requests and their timeouts.
+
+use core::future::poll_fn;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
+use paxos_core::ids::{Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::value::Value;
+
+use crate::base::clock::{Alarm, Clock};
+use crate::runtime::mailbox::copies::CopyJob;
+use crate::runtime::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
+use crate::runtime::pipeline::read_pass::PASS_READS_MIN;
+use crate::runtime::pipeline::waiters::{Waiters, Waiting};
+use crate::runtime::shared::Shared;
+use crate::types::error::{ClientError, Rejection, Uncertainty, panic_message};
+
+/// The interval between sweeps for timed-out requests, and so the precision of timeouts.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Every this many sweeps, requests whose caller has gone are dropped too.
+const SWEEPS_PER_FULL: u32 = 10;
+
+/// The time slice after which this task yields. If the driver shares its thread, heartbeats are
+/// late by at most this plus one call of the state machine.
+pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
+
+/// Work that must happen in log order.
+#[derive(Debug)]
+pub(super) enum Work {
+    Value(Slot, Value),
+    Image {
+        above: Slot,
+    },
+    Sync,
+    Measure,
+    Record {
+        is_idle: bool,
+    },
+    /// The sync through this slot has ended. It goes before all other work.
+    Synced(Slot, std::io::Result<()>),
+    Restore(SnapshotMeta, Image),
+    Copy(Box<CopyJob>),
+}
+
+/// Whether the sweep timer runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Sweeping {
+    Always,
+    /// Until a sweep finds that nobody waits.
+    WhileNeeded,
+    /// Not until the next message.
+    Paused,
+}
+
+/// The messages, waiters and timeouts that are handled while the state machine works.
+pub(super) struct ApplyInbox {
+    apply_rx: ApplyReceiver,
+    messages: Vec<ApplyMsg>,
+    pub(super) work: VecDeque<Work>,
+    /// The state machine's sync in progress.
+    pub(super) sync: Option<BoxFuture<'static, Work>>,
+    pub(super) wake: bool,
+    pub(super) waiters: Waiters,
+    /// Reads waiting for their read index to be applied.
+    pub(super) reads: BTreeMap<Slot, VecDeque<Waiting>>,
+    /// The number of reads that the current pass has yet to answer.
+    pass_reads: usize,
+    pub(super) clock: Arc<dyn Clock>,
+    /// Fires when the next sweep is due.
+    alarm: Box<dyn Alarm>,
+    /// Due when the alarm must be polled. Wakes `task`.
+    alarm_source: Source,
+    task: Arc<AtomicWaker>,
+    /// The start of the current time slice.
+    pub(super) slice_started_at: Time,
+    swept_at: Time,
+    sweeps: u32,
+    /// The time of the next [`Work::Measure`]. The alarm rings for it even while sweeps are paused.
+    measure_at: Option<Time>,
+    pub(super) sweeping: Sweeping,
+    pub(super) ended: bool,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl ApplyInbox {
+    pub(super) fn new(apply_rx: ApplyReceiver, shared: Arc<Shared>) -> Self {
+        let clock = Arc::clone(&shared.clock);
+        let now = clock.now();
+        let mut alarm = clock.alarm();
+        alarm.set(now.after(SWEEP_INTERVAL));
+
+        let task = Arc::default();
+        Self {
+            apply_rx,
+            messages: Vec::new(),
+            work: VecDeque::new(),
+            sync: None,
+            wake: false,
+            waiters: Waiters::new(shared.applied(), Arc::clone(&shared.numbering)),
+            reads: BTreeMap::new(),
+            pass_reads: 0,
+            clock,
+            alarm,
+            alarm_source: Source::new(&task),
+            task,
+            slice_started_at: now,
+            swept_at: now,
+            sweeps: 0,
+            measure_at: None,
+            sweeping: Sweeping::Always,
+            ended: false,
+            shared,
+        }
+    }
+
+    /// Polls the sync in progress, and returns whether it has just ended.
+    fn poll_sync(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(sync) = &mut self.sync else { return false };
+        let Poll::Ready(synced) = sync.poll_unpin(cx) else { return false };
+        self.sync = None;
+        self.work.push_front(synced);
+        true
+    }
+
+    /// Lets the sync advance between the slots of a backlog.
+    pub(super) async fn check_sync(&mut self) {
+        poll_fn(|cx| Poll::Ready(self.poll_sync(cx))).await;
+    }
+
+    /// Collects the queued messages, or else polls the alarm. Ready with whether it rang.
+    fn poll_inputs(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.poll_sync(cx) {
+            return Poll::Ready(false);
+        }
+
+        if let Poll::Ready(is_open) = self.apply_rx.poll_take(cx, &mut self.messages) {
+            self.ended |= !is_open;
+            // Restart a paused timer with a sweep.
+            return Poll::Ready(self.sweeping == Sweeping::Paused);
+        }
+
+        if self.sweeping == Sweeping::Paused && self.measure_at.is_none() {
+            return Poll::Pending;
+        }
+
+        self.task.register(cx.waker());
+        match self.alarm_source.take_due() {
+            Some(mut cx) => self.alarm.poll_ring(&mut cx).map(|()| true),
+            None => Poll::Pending,
+        }
+    }
+
+    /// Waits for messages or the sweep timer, and handles them. Cancel safe.
+    pub(super) async fn listen(&mut self) {
+        // Messages may never stop coming, and other tasks need this thread too.
+        tokio::task::coop::consume_budget().await;
+
+        let mut has_waited = false;
+        let due = poll_fn(|cx| {
+            let polled = self.poll_inputs(cx);
+            has_waited |= polled.is_pending();
+            polled
+        })
+        .await;
+
+        let mut stopped = false;
+        for message in self.messages.drain(..) {
+            match message {
+                ApplyMsg::Register(first, waiting) => self.waiters.register(first, waiting),
+                ApplyMsg::SentTo(numbers, ballot) => self.waiters.sent_to(numbers, ballot),
+                ApplyMsg::Deposed(ballot) => self.waiters.depose(ballot),
+                ApplyMsg::Proposed(numbers, slot) => self.waiters.proposed(numbers, slot),
+                ApplyMsg::Fail(numbers, error) => self.waiters.fail(numbers, &error),
+                ApplyMsg::Read(point, waiting) => {
+                    self.reads.entry(point).or_default().extend(waiting);
+                }
+                ApplyMsg::Values { values, wake, .. } => {
+                    for (slot, value) in values {
+                        self.work.push_back(Work::Value(slot, value));
+                    }
+                    self.wake |= wake;
+                }
+                ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
+                ApplyMsg::Sync => self.work.push_back(Work::Sync),
+                ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
+                ApplyMsg::Record { is_idle } => self.work.push_back(Work::Record { is_idle }),
+                ApplyMsg::Copy(job) => self.work.push_back(Work::Copy(job)),
+                ApplyMsg::Stop => stopped = true,
+            }
+        }
+
+        if stopped {
+            self.stop();
+            self.ended = true;
+        }
+
+        let now = self.clock.now();
+        if has_waited {
+            self.slice_started_at = now;
+        }
+
+        if due || now.since(self.swept_at) >= SWEEP_INTERVAL {
+            self.sweep(now);
+        }
+        self.release();
+    }
+
+    /// Fails the requests that have timed out, and schedules the next sweep.
+    fn sweep(&mut self, now: Time) {
+        self.swept_at = now;
+        self.sweeps = self.sweeps.wrapping_add(1);
+
+        let is_full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
+        self.waiters.sweep(now, is_full);
+        self.sweep_reads(now);
+        if self.measure_at.take_if(|at| *at <= now).is_some() {
+            self.work.push_back(Work::Measure);
+        }
+
+        let is_needed = || self.waiters.waiting() > 0 || !self.reads.is_empty();
+        if self.sweeping == Sweeping::WhileNeeded && !is_needed() {
+            self.sweeping = Sweeping::Paused;
+            self.apply_rx.wake_for_next();
+            self.set_alarm_while_paused();
+            return;
+        }
+
+        if self.sweeping == Sweeping::Paused {
+            self.sweeping = Sweeping::WhileNeeded;
+        }
+
+        self.alarm.set(now.after(SWEEP_INTERVAL + self.shared.sweep_delay()));
+        self.alarm_source.mark_due();
+    }
+
+    pub(super) fn measure_after(&mut self, delay: Duration) {
+        self.measure_at = Some(self.clock.now().after(delay));
+        self.set_alarm_while_paused();
+    }
+
+    fn set_alarm_while_paused(&mut self) {
+        if let (Sweeping::Paused, Some(at)) = (self.sweeping, self.measure_at) {
+            self.alarm.set(at);
+            self.alarm_source.mark_due();
+        }
+    }
+
+    /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.
+    pub(super) async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, String> {
+        let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
+        self.shared.set_call_started(Some(self.clock.now()));
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => {
+                    self.shared.set_call_started(None);
+                    return result.map_err(|panic| panic_message(panic.as_ref()));
+                }
+                () = self.assist() => {}
+            }
+        }
+    }
+
+    /// Like [`ApplyInbox::listen`], but after the end it polls only the sync, for which the state
+    /// machine may be waiting.
+    async fn assist(&mut self) {
+        if self.ended {
+            poll_fn(|cx| if self.poll_sync(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
+        } else {
+            self.listen().await;
+        }
+    }
+
+    /// Counts the reads whose read index is applied.
+    pub(super) fn reads_due(&self, applied: Slot) -> usize {
+        self.reads.range(..=applied).map(|(_, reads)| reads.len()).sum()
+    }
+
+    /// Begins a pass if none runs, and many reads are due once the queued slots are applied.
+    pub(super) fn begin_read_pass(&mut self, applied: Slot) {
+        if self.pass_reads > 0 {
+            return;
+        }
+
+        let queued =
+            if let Some(Work::Value(slot, _)) = self.work.back() { *slot } else { applied };
+        let count = self.reads_due(queued.max(applied));
+        if count >= PASS_READS_MIN {
+            self.pass_reads = count;
+            self.shared.read_pass.begin(self.clock.now());
+        }
+    }
+
+    /// Counts handled reads, and ends the pass with its last one.
+    pub(super) fn advance_read_pass(&mut self, count: usize) {
+        if (1..=count).contains(&self.pass_reads) {
+            self.shared.read_pass.end();
+            self.shared.wake();
+        }
+        self.pass_reads = self.pass_reads.saturating_sub(count);
+    }
+
+    /// Returns the next read that is due and has not timed out.
+    pub(super) fn next_read(&mut self, applied: Slot) -> Option<Waiting> {
+        let now = self.clock.now();
+        while let Some(mut entry) = self.reads.first_entry()
+            && *entry.key() <= applied
+        {
+            let Some(read) = entry.get_mut().pop_front() else {
+                entry.remove();
+                continue;
+            };
+            if read.deadline > now {
+                return Some(read);
+            }
+            self.shared.reject(read, ClientError::Rejected(Rejection::TimedOut));
+        }
+        None
+    }
+
+    /// Rejects reads that have timed out or whose caller has gone.
+    fn sweep_reads(&mut self, now: Time) {
+        let shared = &self.shared;
+        self.reads.retain(|_, reads| {
+            for read in core::mem::take(reads) {
+                if read.deadline > now && !read.waiter.is_gone() {
+                    reads.push_back(read);
+                } else {
+                    shared.reject(read, ClientError::Rejected(Rejection::TimedOut));
+                }
+            }
+            !reads.is_empty()
+        });
+    }
+
+    /// Fails all pending requests.
+    pub(super) fn stop(&mut self) {
+        let stopped = ClientError::Unknown(Uncertainty::Stopped);
+        self.waiters.fail_all(&stopped);
+        for read in core::mem::take(&mut self.reads).into_values().flatten() {
+            self.shared.reject(read, ClientError::Rejected(Rejection::Stopped));
+        }
+        self.release();
+    }
+
+    /// Yields once the time slice is used up: to tokio, which keeps a task woken from here on this
+    /// thread even if others are idle, and to the operating system, whose time slices last
+    /// milliseconds.
+    pub(super) async fn yield_now(&mut self) {
+        if self.clock.now().since(self.slice_started_at) >= TIME_SLICE {
+            tokio::task::yield_now().await;
+            paxos_env::thread::yield_now();
+            self.slice_started_at = self.clock.now();
+        }
+    }
+
+    pub(super) fn release(&mut self) {
+        if self.waiters.settle_answered(&self.shared.admission) {
+            self.shared.wake();
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Checks the replay after a start against the recorded state, and makes the next records.
+//!
+//! # Invariants
+//!
+//! - Until the replay has passed its check, no read, digest or snapshot comes from the state.
+
+use core::time::Duration;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::ready;
+use paxos_core::ids::Slot;
+
+use super::Applier;
+use crate::base::audit::{LONG_PAUSE, Replay, Subject};
+use crate::base::problem::Problem;
+use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
+use crate::runtime::worker::recorder::{Recorder, Stored};
+use crate::runtime::worker::thread::on_thread;
+use crate::types::machine::StateMachine;
+
+const NOT_CHECKED: &str = "replay_not_checked";
+/// The largest initial state that is kept in memory, for a replay that settles a dispute.
+const INITIAL_BYTES_MAX: usize = 1 << 20;
+
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(super) struct Records {
+    pub(super) recorder: Arc<Recorder>,
+    /// The image of the initial state, if the replica started from it.
+    pub(super) initial: Option<Bytes>,
+    /// The record that the replay has yet to reach.
+    expected: Bytes,
+    /// Whether reproducing that record is evidence for other replicas. Rule H16.
+    vouches: bool,
+    /// Whether an earlier incarnation has left a record.
+    pub(super) is_found: bool,
+    accepts_change: bool,
+    /// Whether the last record paused the replica for more than [`LONG_PAUSE`].
+    pauses_long: bool,
+}
+
+impl Records {
+    pub(super) fn new(recorder: Arc<Recorder>, accepts_change: bool) -> Self {
+        Self {
+            recorder,
+            initial: None,
+            expected: Bytes::new(),
+            vouches: false,
+            is_found: false,
+            accepts_change,
+            pauses_long: false,
+        }
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Reads the record of an earlier incarnation. Call it before anything is applied.
+    pub(super) async fn load_record(&mut self) {
+        let Some(auditee) = &mut self.auditee else { return };
+        let recorder = Arc::clone(&auditee.records.recorder);
+        let is_initial = self.applied == Slot::ZERO;
+        let load = move || {
+            let initial = is_initial.then(|| recorder.state().image().ok()).flatten();
+            Ok((initial.filter(|image| image.len() <= INITIAL_BYTES_MAX), recorder.load()?))
+        };
+        let (initial, record) = match on_thread(load).await {
+            Ok(loaded) => loaded,
+            Err(error) => return self.report_unchecked(&error),
+        };
+
+        auditee.records.initial = initial.map(Bytes::from);
+        let Some(Stored { slot, was_confirmed, is_of_other_program, record }) = record else {
+            return;
+        };
+        auditee.standing.change(|record| record.is_upgraded = is_of_other_program);
+        auditee.records.is_found = true;
+        if slot > self.applied.max(self.included) {
+            auditee.records.vouches = was_confirmed;
+            auditee.records.expected = record;
+            auditee.standing.set_replay(Replay::Pending(slot));
+            self.recorded_slot = slot;
+        } else if auditee.standing.subject == Subject::Tables && was_confirmed {
+            // The stored tables include the recorded ones.
+            auditee.standing.set_replay(Replay::Unchanged(slot));
+        }
+    }
+
+    /// Compares the state with the record of the slot that was just applied. Rule H15.
+    pub(super) async fn check_replay(&mut self) {
+        let Some(auditee) = &mut self.auditee else { return };
+        let slot = self.applied;
+        let records = &mut auditee.records;
+        let state = records.recorder.state();
+        let record = core::mem::take(&mut records.expected);
+        let compared = self.inbox.drive(on_thread(move || state.changed_field(&record))).await;
+
+        match compared.expect("the thread catches the state's panics") {
+            Ok(None) if records.vouches => auditee.standing.set_replay(Replay::Unchanged(slot)),
+            Ok(None) => auditee.standing.set_replay(Replay::Unchecked),
+            Ok(Some(field)) if records.accepts_change => {
+                tracing::warn!(
+                    slot = slot.number(),
+                    field,
+                    "accepted a replay that changed the state"
+                );
+                records.recorder.discard();
+                auditee.standing.set_replay(Replay::Unchanged(slot));
+            }
+            Ok(Some(field)) => {
+                auditee.standing.set_replay(Replay::Changed { slot, field });
+                self.inbox.shared.meters.states_diverged.add(1);
+                self.dedup.forget_replies();
+            }
+            Err(error) => {
+                auditee.standing.set_replay(Replay::Unchecked);
+                self.report_unchecked(&error);
+            }
+        }
+    }
+
+    fn report_unchecked(&self, error: &io::Error) {
+        let cause = format!("the replay was not compared with the state before the start: {error}");
+        let remedy = "if the program has changed, check the state; a restart after the next \
+                      command ends this warning";
+        tracing::warn!("{cause}");
+        self.inbox.shared.problems.report(Problem::warning(NOT_CHECKED, cause, remedy));
+    }
+
+    /// Ends the check if a peer's snapshot has replaced the replayed slots.
+    pub(super) fn forget_replay(&mut self) {
+        if let Some(auditee) = &mut self.auditee
+            && self.applied >= self.recorded_slot
+        {
+            auditee.records.expected = Bytes::new();
+            auditee.standing.set_replay(Replay::Unchecked);
+        }
+    }
+
+    /// Records the state. Commands wait while it is serialized, unless it has a fork.
+    pub(super) async fn record_state(&mut self, is_idle: bool) {
+        let Some(auditee) = &mut self.auditee else { return };
+        let records = &mut auditee.records;
+        let recorder = Arc::clone(&records.recorder);
+        // An app has a digest of its own in order to avoid such pauses.
+        let is_postponed = records.pauses_long && !is_idle && self.machine.digest().is_some();
+        if is_postponed || !recorder.is_outdated() {
+            let pauses_long = records.pauses_long;
+            self.notify_driver(AuditEvent::Captured { pauses_long });
+            return self.notify_driver(AuditEvent::Recorded { pause: Duration::ZERO });
+        }
+
+        let capturing = if let Some(fork) = recorder.state().fork() {
+            auditee.pauses.clear();
+            on_thread(move || fork.capture()).boxed()
+        } else {
+            let state = recorder.state();
+            let capture = self.inbox.drive(on_thread(move || state.capture())).await;
+            let capture = capture.expect("the thread catches the state's panics");
+            records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);
+            if let Ok(capture) = &capture {
+                auditee.pauses.on_serialized(capture.record.len(), capture.cost);
+            }
+            ready(capture).boxed()
+        };
+        let pauses_long = records.pauses_long;
+        self.notify_driver(AuditEvent::Captured { pauses_long });
+
+        let events_tx = self.events_tx.clone();
+        tokio::spawn(async move {
+            let pause = recorder.store_routinely(capturing.await).await;
+            // The driver may have stopped already.
+            let _ = events_tx.send(WorkerEvent::Audit(Box::new(AuditEvent::Recorded { pause })));
+        });
+    }
+}

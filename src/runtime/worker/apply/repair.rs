@@ -1,0 +1,122 @@
+//! Replaces a state with a peer's, after a verdict or a replay that has failed.
+//!
+//! # Invariants
+//!
+//! - Nothing is applied between a verdict and the repair that it orders, unless that is abandoned.
+//! - Tables are given up only for a copy that a peer has offered (N15).
+
+use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::snapshot::SnapshotMeta;
+use tokio::sync::oneshot;
+
+use super::audit::flatten;
+use super::inbox::Work;
+use super::{Applier, restore_image};
+use crate::runtime::mailbox::copies::CopyJob;
+use crate::runtime::mailbox::{AuditEvent, Image, WorkerEvent};
+use crate::types::error::StopReason;
+use crate::types::machine::StateMachine;
+
+/// Returns whether a copy that arrives depends on this work.
+fn is_part_of_copy(work: &Work) -> bool {
+    match work {
+        Work::Copy(job) => !matches!(**job, CopyJob::OpenViews { .. }),
+        Work::Synced(..) | Work::Restore(..) => true,
+        Work::Value(..) | Work::Image { .. } | Work::Sync | Work::Measure | Work::Record { .. } => {
+            false
+        }
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Waits for the driver to fetch a snapshot of `source`, and restores it. Rule H14.
+    pub(super) async fn repair(&mut self, source: ReplicaId) -> Result<(), StopReason> {
+        // A state on disk is replaced only by one of a later slot.
+        let above =
+            if self.audits_tables() { self.applied } else { Slot::new(self.applied.number() - 1) };
+        let Some((meta, image)) = self.fetch_snapshot(above, Some(source)).await? else {
+            return Ok(());
+        };
+
+        let slot = meta.slot;
+        assert!(slot >= self.applied, "a repair never moves the state back");
+        if slot == self.applied {
+            // No slot is skipped, so the sessions and the waiting clients stay as they are.
+            let failed = |what: String| StopReason::Restore { slot, what };
+            let bounds = self.dedup.table().bounds();
+            let restored = restore_image(&mut self.machine, Slot::ZERO, &meta, image, bounds);
+            flatten(self.inbox.drive(restored).await).map_err(failed)?;
+            self.note_restored().await;
+            // The driver may have stopped already.
+            let _ = self.events_tx.send(WorkerEvent::Restored(meta));
+        } else {
+            self.restore(meta, image).await?;
+        }
+
+        tracing::info!(
+            slot = slot.number(),
+            %source,
+            "rebuilt the state from a snapshot of {source}"
+        );
+        self.inbox.shared.meters.states_repaired.add(1);
+        self.resume_serving().await;
+        Ok(())
+    }
+
+    /// Takes a peer's copy if tables that have never served cannot apply a command of the log, which
+    /// an earlier release may have written. Otherwise it returns `reason`. Rule H21.
+    pub(super) async fn replace_failed_replay(
+        &mut self,
+        reason: StopReason,
+    ) -> Result<(), StopReason> {
+        let is_in_command = matches!(
+            reason,
+            StopReason::Apply { slot, .. } | StopReason::Undecodable { slot, .. } if slot > self.applied
+        );
+        let is_new = self.auditee.as_ref().is_some_and(|auditee| !auditee.records.is_found);
+        if !(is_in_command && is_new && self.inbox.shared.is_unverified()) {
+            return Err(reason);
+        }
+
+        tracing::warn!("asking the peers for a copy, because the log cannot be replayed: {reason}");
+        match self.fetch_snapshot(self.applied, None).await? {
+            Some((meta, image)) => self.restore(meta, image).await,
+            // The copy was interrupted, and the driver asks for another.
+            None if self.inbox.shared.is_incomplete() => Ok(()),
+            None => Err(reason),
+        }
+    }
+
+    /// Waits for a snapshot above a slot, unless the driver gives up. A streamed copy is written over
+    /// the state meanwhile, and only its head is returned.
+    async fn fetch_snapshot(
+        &mut self,
+        above: Slot,
+        source: Option<ReplicaId>,
+    ) -> Result<Option<(SnapshotMeta, Image)>, StopReason> {
+        let (snapshot_tx, mut snapshot_rx) = oneshot::channel();
+        self.notify_driver(AuditEvent::Repair { above, source, snapshot_tx });
+
+        while !self.inbox.ended {
+            let index = self.inbox.work.iter().position(is_part_of_copy);
+            let index = index.filter(|_| self.audits_tables());
+            match index.and_then(|index| self.inbox.work.remove(index)) {
+                Some(Work::Copy(job)) => Box::pin(self.work_on_copy(*job)).await?,
+                Some(Work::Synced(slot, result)) => self.on_synced(slot, result).await?,
+                Some(Work::Restore(meta, image)) if meta.slot > above => {
+                    return Ok(Some((meta, image)));
+                }
+                Some(Work::Restore(meta, image)) => Box::pin(self.restore(meta, image)).await?,
+                Some(_) => unreachable!("no other work is part of a copy"),
+                // The files are replaced first.
+                None if self.inbox.shared.is_damaged() => break,
+                None => tokio::select! {
+                    biased;
+                    snapshot = &mut snapshot_rx => return Ok(snapshot.ok()),
+                    () = self.inbox.listen() => {}
+                },
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,291 @@
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
+
+use futures::FutureExt;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::runtime::wire::replay::Stack;
+
+fn convert<T: DeserializeOwned>(
+    old: &(impl Serialize + DeserializeOwned),
+) -> Result<T, CodecError> {
+    decode(&encode(old)?, DEFAULT_NESTING_MAX)
+}
+
+fn round_trips<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(value: &T) {
+    assert_eq!(convert::<T>(value).as_ref(), Ok(value));
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, CodecError>, words: &str) {
+    let message = result.map(drop).unwrap_err().0;
+    assert!(message.contains(words), "{message}");
+}
+
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+enum Old {
+    Claim,
+    Retry(u64),
+    Move(u8, u8),
+    Add { name: String, gone: Vec<u8> },
+}
+
+#[test]
+fn commands_survive_compatible_changes() {
+    #[derive(Debug, Deserialize, PartialEq)]
+    enum New {
+        Add {
+            #[serde(default)]
+            priority: u8,
+            #[serde(alias = "name")]
+            title: Option<String>,
+        },
+        Cancel(i64),
+        Retry(i64),
+        Claim {
+            worker: Option<u32>,
+        },
+    }
+    assert_eq!(convert(&Old::Retry(7)), Ok(New::Retry(7)));
+    assert_eq!(convert(&Old::Claim), Ok(New::Claim { worker: None }));
+
+    let add = Old::Add { name: "a".into(), gone: vec![1] };
+    assert_eq!(convert(&add), Ok(New::Add { priority: 0, title: Some("a".into()) }));
+    assert_eq!(convert(&Bytes::from_static(b"ab")), Ok(b"ab".to_vec()));
+    assert_eq!(convert(&b"ab".to_vec()), Ok(Bytes::from_static(b"ab")));
+}
+
+#[test]
+fn incompatible_changes_are_errors() {
+    #[derive(Debug, Deserialize, PartialEq)]
+    enum New {
+        Claim(u8),
+        Retry(i64),
+        Add,
+    }
+
+    assert_refused(convert::<New>(&Old::Retry(u64::MAX)), "expected i64");
+    assert_refused(convert::<New>(&Old::Move(1, 2)), "unknown variant `Move`");
+    assert_refused(convert::<(New, u8)>(&(Old::Claim, 1)), "lacks its data");
+    // A variant may lose its named fields, but data without a name is never dropped.
+    assert_eq!(convert(&Old::Add { name: "a".into(), gone: vec![] }), Ok(New::Add));
+    assert_refused(convert::<New>(&json!({"Add": 7})), "expected a map");
+}
+
+#[test]
+fn serde_attributes_round_trip() {
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(untagged)]
+    enum Id {
+        Number(u64),
+        Name(String),
+    }
+
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(tag = "op")]
+    enum Tagged {
+        Put {
+            id: Id,
+            from: IpAddr,
+            nothing: (),
+            cleared: Option<Result<(), u8>>,
+            body: Option<Value>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            note: Option<String>,
+            #[serde(flatten)]
+            extra: HashMap<String, Value>,
+        },
+    }
+
+    for (id, body) in [(Id::Number(1), Some(Value::Null)), (Id::Name("a".into()), None)] {
+        let extra = (0..9).map(|n| (format!("k{n}"), json!({"a": [n, -1.5, null]}))).collect();
+        let from = IpAddr::from([127, 0, 0, 1]);
+        let cleared = Some(Ok(()));
+        round_trips(&Tagged::Put { id, from, nothing: (), cleared, body, note: None, extra });
+    }
+}
+
+#[test]
+fn unusual_values_round_trip() {
+    round_trips(&[None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
+    round_trips(&[None, Some(None), Some(Some(5))]);
+    round_trips(&(u128::MAX, i128::MIN, i128::MAX, -(1_i128 << 64), i64::MIN, '\u{e9}', 0.1_f32));
+    round_trips(&BTreeMap::from([((1, Some(true)), "a".to_owned())]));
+    round_trips(&(std::ffi::CString::new(vec![b'x'; 9000]).unwrap(), "é".repeat(9000)));
+    assert!(convert::<f64>(&f64::NAN).unwrap().is_nan());
+    assert!(convert::<f64>(&-0.0).unwrap().is_sign_negative());
+}
+
+/// The reasons that ADR 27 gives for not using ciborium's deserializer.
+#[test]
+fn reader_is_right_where_ciborium_is_not() {
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(tag = "t")]
+    enum Tagged {
+        A { unit: () },
+    }
+
+    let tagged = Tagged::A { unit: () };
+    round_trips(&tagged);
+    assert!(ciborium::from_reader::<Tagged, _>(&encode(&tagged).unwrap()[..]).is_err());
+
+    let longer = encode(&((1, 2, 3), 4)).unwrap();
+    assert_eq!(ciborium::from_reader(&longer[..]).ok(), Some(((1, 2), 3)));
+    assert_refused(decode::<((u8, u8), u8)>(&longer, 9), "more elements");
+}
+
+#[test]
+fn encoding_is_pinned_and_is_plain_cbor() {
+    let value = (Old::Claim, Old::Retry(500), Some(()), Some(-2));
+    let bytes = encode(&value).unwrap();
+    assert_eq!(bytes, b"\x84\x65Claim\xa1\x65Retry\x19\x01\xf4\xdaSome\xf6\x21");
+    assert_eq!(ciborium::from_reader(&bytes[..]).ok(), Some(value));
+}
+
+#[test]
+fn value_that_would_not_read_back_is_refused() {
+    #[derive(Deserialize, Serialize)]
+    struct Missing {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        items: Vec<u8>,
+    }
+
+    #[derive(Deserialize, Serialize)]
+    struct Reset {
+        #[serde(skip_deserializing)]
+        count: u8,
+    }
+    assert_refused(encode(&Missing { items: vec![] }), "missing field `items`");
+    assert_refused(encode(&Reset { count: 1 }), "a different value");
+}
+
+#[test]
+fn malformed_input_is_refused() {
+    let bytes = encode(&Old::Add { name: "name".into(), gone: vec![1, 200] }).unwrap();
+    for len in 0..bytes.len() {
+        assert_refused(decode::<Old>(&bytes[..len], 9), "end before");
+    }
+
+    assert_refused(decode::<Old>(&[&bytes[..], &[0]].concat(), 9), "1 bytes follow");
+    for major in [0x5b, 0x7b, 0x9b, 0xbb] {
+        let huge = [&[major][..], &[0xff; 8], &[0xf6; 9]].concat();
+        assert_refused(decode::<Value>(&huge, 9), "end before");
+    }
+
+    let message = convert::<Old>(&"\n".repeat(9000)).unwrap_err().0;
+    assert!(message.len() < 1200 && !message.contains('\n'), "{message}");
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+enum List {
+    End,
+    Next(Box<List>),
+}
+
+fn list_bytes(depth: usize) -> Bytes {
+    [b"\xa1\x64Next".repeat(depth), b"\x63End".to_vec()].concat().into()
+}
+
+/// Runs on a test thread, which has the 2 MiB stack of a tokio worker.
+#[test]
+fn deep_input_is_refused_without_overflowing_the_stack() {
+    #[derive(Deserialize)]
+    struct Endless(#[expect(dead_code, reason = "only decoded")] Option<Box<Endless>>);
+    #[derive(Deserialize, Serialize)]
+    #[serde(tag = "t")]
+    enum Tagged {
+        End,
+        Next { n: Box<Tagged> },
+    }
+
+    let max = DEFAULT_NESTING_MAX;
+    assert!(decode::<List>(&list_bytes(500), max).is_ok());
+    assert_refused(decode::<List>(&list_bytes(max + 1), max), "nested too deeply");
+
+    for byte in [0x81, 0x9f] {
+        assert_refused(decode::<Value>(&vec![byte; 1 << 20], max), "nested too deeply");
+    }
+
+    assert_refused(decode::<Value>(&b"\xdaSome".repeat(1 << 16), max), "nested too deeply");
+    assert_refused(decode::<Endless>(&[0], max), "nested too deeply");
+
+    let tagged = |depth| (0..depth).fold(Tagged::End, |n, _| Tagged::Next { n: Box::new(n) });
+    assert!(encode(&tagged(127)).is_ok());
+    assert_refused(encode(&tagged(128)), "nested too deeply");
+}
+
+#[test]
+fn deep_command_is_refused_by_a_client_but_replays_from_the_log() {
+    let bytes = list_bytes(20_000);
+    let replay = async {
+        let list: List = Cbor.decode(Encoded::new(&bytes)).unwrap();
+        assert_refused(Cbor.encode(&list), "nested too deeply");
+        assert_refused(digest::of(&list), "nested too deeply");
+    };
+    Stack::Large.run(replay.boxed()).now_or_never().unwrap();
+}
+
+#[test]
+fn digest_ignores_only_the_order_of_maps_and_hash_sets() {
+    let build = |keys: Vec<u64>| -> HashMap<u64, HashSet<u64>> {
+        keys.iter().map(|key| (*key, keys.iter().copied().collect())).collect()
+    };
+    let up = build((0..40).collect());
+    let down = build((0..40).rev().collect());
+    assert_ne!(encode(&up), encode(&down));
+    assert_eq!(digest::of(&up), digest::of(&down));
+
+    let different = [
+        digest::of(&vec![1, 2]),
+        digest::of(&vec![2, 1]),
+        digest::of(&vec![-1, 2]),
+        digest::of(&vec![vec![1], vec![2]]),
+        digest::of(&vec![vec![1, 2], vec![]]),
+        digest::of(&HashSet::from([1, 4])),
+        digest::of(&HashSet::from([2, 3])),
+        digest::of(&HashMap::from([(1, 3), (2, 4)])),
+        digest::of(&HashMap::from([(1, 4), (2, 3)])),
+        digest::of(&vec![HashSet::from([1]), HashSet::from([2])]),
+        digest::of(&vec![HashSet::from([2]), HashSet::from([1])]),
+        digest::of(&None::<()>),
+        digest::of(&Some(())),
+        digest::of(&Ok::<u8, u8>(1)),
+        digest::of(&Err::<u8, u8>(1)),
+    ];
+    let count = different.len();
+    assert_eq!(HashSet::from(different.map(Result::unwrap)).len(), count);
+}
+
+/// Releases that run together compare digests.
+#[test]
+fn digest_is_pinned() {
+    let add = Old::Add { name: "a".into(), gone: vec![1] };
+    let value =
+        (add, Old::Move(1, 2), Some(-1), 0.5, true, HashSet::from([1, 2]), Bytes::new(), ());
+    assert_eq!(format!("{:032x}", digest::of(&value).unwrap()), "f2c76efd5f5910622134278abd9b3d4a");
+}
+
+#[test]
+fn vector_of_bytes_is_a_byte_string_only_where_its_type_is_known() {
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Vector(Vec<u8>),
+        Shared(Bytes),
+    }
+
+    let vector = vec![200_u8; 4096];
+    assert_eq!(encode(&vector), encode(&Bytes::from(vector.clone())));
+    assert_eq!(encode(&vector).unwrap().len(), 4099);
+    round_trips(&vector);
+    assert_eq!(convert(&vector), Ok(vec![200_u32; 4096]));
+    assert_eq!(convert(&vector), Ok(vec![Some(200_u8); 4096]));
+    assert_eq!(convert(&vec![7_u8; 32]), Ok([7_u8; 32]));
+
+    round_trips(&Untagged::Shared(vector.clone().into()));
+    round_trips(&Untagged::Vector(vector));
+}

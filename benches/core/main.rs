@@ -45,7 +45,7 @@ fn core(criterion: &mut Criterion) {
     println!(
         "limited by one core: a batch costs the same number of inputs whatever its size, and no \
          payload is copied.\n\
-         `cargo run --release --example instructions` counts the instructions."
+         the example `instructions` counts the instructions."
     );
 }
 

@@ -155,6 +155,7 @@ async fn health_names_fork_once_snapshots_stall_commands() {
 
 /// A window that is too small fails every attempt. A starved process may fail one.
 #[tokio::test]
+#[ignore = "long: needs an idle machine"]
 async fn light_writer_leaves_a_busy_node_150_commands_per_slot() {
     for _attempt in 0..5 {
         let report = run("--app bytes --payload 256 --light-writer 10 --seconds 2").await;

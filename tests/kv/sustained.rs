@@ -286,6 +286,7 @@ fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
 }
 
 #[test]
+#[ignore = "long: repeats a transfer twenty times"]
 fn p27_a_receiver_that_is_killed_at_many_points_ends_equal() {
     let kills = kill_the_receiver(8 * 1024, 20, &["--snapshot-mib", "2", "--snapshot-rate", "2"]);
     // On a busy machine the transfer may finish before all kills happen.

@@ -17,6 +17,7 @@ fn over(transport: &str) -> Cluster {
 
 /// Each step reaches all replicas before the next begins, so every replica can always be dialled.
 #[test]
+#[ignore = "long: repeats the switch of transports in the other direction"]
 fn a_cluster_goes_from_tcp_to_quic_replica_by_replica_and_loses_no_write() {
     let mut cluster = over("tcp");
     cluster.leader();

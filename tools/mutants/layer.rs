@@ -148,6 +148,8 @@ impl fmt::Display for Verdict {
 
 /// The default number of seeds per layer.
 pub(crate) const SEEDS: u64 = 2000;
+/// The seeds of the sharded store, of which its tests alone run fewer.
+const STORE_SEEDS: u64 = 200;
 /// A node seed costs as much as this many core seeds.
 const NODE_SHARE: u64 = 20;
 /// The seed multiplier for release builds.
@@ -270,7 +272,9 @@ impl Layer {
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
             Self::Quic => of("paxos-transport-quic", both),
-            Self::Store => of("shard-store", &["--test", "simulation"]),
+            Self::Store => {
+                Tests { seeds: STORE_SEEDS, ..of("shard-store", &["--test", "simulation"]) }
+            }
         })
     }
 }

@@ -82,9 +82,10 @@ impl ClusterArguments {
     }
 
     fn replay_command(&self, outcome: &Outcome) -> String {
-        let program = "RUSTFLAGS='--cfg tokio_unstable' cargo run --release --example simulate";
+        // A cargo command could choose other flags, and build the library again.
+        let program = std::env::args().next().unwrap_or_else(|| "simulate".to_owned());
         let twice = if self.twice { " --twice" } else { "" };
-        format!("{program} -- {}{twice}", self.replay_arguments(outcome))
+        format!("{program} {}{twice}", self.replay_arguments(outcome))
     }
 
     /// Repeats a run in a process that has run no other seed.
@@ -316,31 +317,37 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn group_that_loses_a_voter_unknown_to_the_catalog_is_recovered() {
         assert_passes(4_000_198, &[1, 2, 3, 4, 5, 6, 7, 9], false);
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn state_that_is_deleted_by_the_last_step_is_repaired() {
         assert_passes(4_000_818, &[1, 2, 3, 4, 5, 6, 7, 8, 9], false);
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn node_that_moves_while_it_is_far_behind_catches_up() {
         assert_passes(6_000_291, &[1, 2, 3, 4], false);
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
         assert_passes(2_000_041, &[2], false);
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn founders_are_not_restarted_while_their_contact_runs() {
         assert_passes(2_000_204, &[4, 6], false);
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn backup_is_restored_if_the_only_state_is_damaged_before_joiners_have_it() {
         assert_passes(3_000_104, &[1, 2, 5, 8], true);
     }

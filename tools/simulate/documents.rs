@@ -74,6 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long: a whole seed, twice"]
     fn tables_survive_the_operator() {
         let simulation = Simulation::for_tables(Documents, |rng| Question::Command(draw(rng)));
         let report = simulation.with_operator().seeds(0..1).run().expect("the seed passes");

@@ -21,7 +21,8 @@ fn random_seeds_keep_all_invariants_and_cover_every_fault() {
         if let Some(violation) = outcome.violation {
             panic!(
                 "seed {seed}: {violation}\n\
-                 replay: cargo run --release --example simulate -- --seed {seed} --trace"
+                 to replay it, run this test with FIRST_SEED={seed} SEEDS=1; \
+                 `simulate --seed {seed} --trace` prints its events"
             );
         }
     }

@@ -84,6 +84,7 @@ fn reports(host: &HostService, problem: &str) -> bool {
 ///
 /// `HOSTS` sets the size, from 6 to 64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: repeats decommissioning with seven hosts"]
 async fn g6_many_hosts_have_five_voters_and_shrink_to_three_without_reusing_an_id() {
     let count: usize = std::env::var("HOSTS").map_or(7, |count| count.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();

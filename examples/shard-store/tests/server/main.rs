@@ -12,4 +12,5 @@ mod recovery;
 mod released_data;
 mod scans;
 mod shards;
+mod status_page;
 mod transactions;

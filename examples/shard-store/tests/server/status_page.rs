@@ -1,7 +1,5 @@
 //! Loads the status page of a real host in Chromium, with markup and binary data in a shard boundary.
 
-#![cfg(unix)]
-
 use std::time::Duration;
 
 use paxos::{Secret, Settings};

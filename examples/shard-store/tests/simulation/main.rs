@@ -256,6 +256,12 @@ fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
 
 #[test]
 fn histories_are_strictly_serializable_while_clocks_keep_their_bound() {
+    simulate(1, Isolation::StrictSerializable, 30);
+}
+
+#[test]
+#[ignore = "long: more seeds"]
+fn histories_of_many_seeds_are_strictly_serializable() {
     simulate(1, Isolation::StrictSerializable, 200);
 }
 

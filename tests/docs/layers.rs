@@ -48,8 +48,8 @@ fn node_modules_import_only_from_lower_layers() {
         let own = own.unwrap_or_else(|| panic!("ARCHITECTURE.md lacks the module of {path}"));
         for (number, line) in source.code() {
             for imported in line.split("crate::").skip(1) {
-                // A released path, such as `crate::node`, or a list of modules would hide the layer.
-                let is_module = imported.starts_with(|c: char| c.is_lowercase() || c == '{');
+                // A released path, such as `crate::node`, would hide the layer.
+                let is_module = imported.trim_start_matches('{').starts_with(char::is_lowercase);
                 let rank = rank_of(&modules, imported);
                 count += usize::from(rank.is_some());
                 if rank.map_or(is_module && !path.contains("tests"), |rank| rank > own) {

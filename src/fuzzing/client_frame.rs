@@ -1,4 +1,4 @@
-//! Fuzzes the client protocol's frames (src/low_level/remote/wire.rs).
+//! Fuzzes the client protocol's frames (`src/low_level/remote/wire.rs`).
 //!
 //! The first input bytes choose the frame size limit and how the stream is split. Every split must
 //! yield the same frames, and each frame must round-trip. Re-encoding must give the same bytes,

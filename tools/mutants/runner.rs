@@ -252,7 +252,7 @@ impl Runner {
             let seen = if is_timed {
                 self.execute_alone(&programs[*program], name)
             } else {
-                self.execute(&programs[*program], &[name, "--exact"])
+                self.execute(&programs[*program], &[name, "--exact", "--include-ignored"])
             };
             if !matches!(seen, Verdict::Survived { .. }) {
                 return seen;
@@ -297,7 +297,7 @@ impl Runner {
 
     /// Runs one test. A failure counts only if the test then passes without the mutant.
     fn execute_alone(&self, program: &Program<'_>, name: &str) -> Verdict {
-        let words = [name, "--exact"];
+        let words = [name, "--exact", "--include-ignored"];
         let seen = self.execute(program, &words);
         if program.number.is_some() && !matches!(seen, Verdict::Survived { .. }) {
             let control = self.execute(&Program { number: None, ..program.clone() }, &words);

@@ -106,6 +106,11 @@ impl AsyncUdpSocket for LossySocket {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn link_survives_ten_percent_packet_loss() {
     let (seats, members) = support::seats(2);
+    // Only one side can dial. A connection that a later one supersedes may lose its frames in flight.
+    let mut voters = members.voters().to_vec();
+    voters[0].addresses.clear();
+    let members = support::membership(voters);
+
     let runtime = Arc::new(Lossy::default());
     let start = |mut seat: Seat| {
         let options = seat.options(&members).runtime(Arc::clone(&runtime) as _);

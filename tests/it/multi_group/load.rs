@@ -85,6 +85,7 @@ async fn replace_blocked_leader(probe: &Probe, nodes: &[Node<Marks>]) {
 /// members, and each peer either is connected and implements Z7, or is an unreachable or absent
 /// follower. A change of leader, link or epoch ends the delay at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[ignore = "long: needs an idle machine"]
 async fn busy_groups_send_few_heartbeats_and_replace_only_failed_leaders() {
     // With the usual intervals, so many unoptimised groups would saturate two slow cores.
     let interval = config().heartbeat_interval * 3;
@@ -170,6 +171,7 @@ async fn first_slow_calls_of_state_machines_leave_the_host_running() {
 }
 
 #[tokio::test]
+#[ignore = "long: needs an idle machine"]
 async fn commands_of_256_groups_take_at_most_20_fsyncs() {
     let dir = tempfile::tempdir().unwrap();
     let format = Format {

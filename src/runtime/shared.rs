@@ -37,6 +37,8 @@ use crate::types::metrics::{Meters, Metrics};
 use crate::types::options::NodeOptions;
 
 const STATE_INCOMPLETE: &str = "state_incomplete";
+/// The problem of a replica whose peer may not discard its state for a copy. Rule N15.
+pub(crate) const COPY_NEEDS_QUORUM: &str = "copy_needs_quorum";
 
 /// The node's shutdown mode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

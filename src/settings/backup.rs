@@ -48,6 +48,10 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Tunable(|all| Field::Time(&mut all.backup.restore_retry)),
     },
     text_key!(endpoint),
+    Key {
+        name: "backup.virtual_hosted",
+        kind: Kind::Tunable(|all| Field::Flag(&mut all.backup.virtual_hosted)),
+    },
     Key { name: "backup.ca_file", kind: Kind::Custom(set_ca_file) },
     text_key!(region),
     Key { name: "backup.access_key_id", kind: Kind::Custom(set_access_key_id) },

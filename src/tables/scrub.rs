@@ -2,14 +2,20 @@
 //! from its cache.
 
 use std::io;
+use std::panic::catch_unwind;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use paxos_env::fs;
 
-use super::database::End;
+use super::database::{Database, End};
 use super::rows::{self, ROW};
 use super::state::State;
 use super::store::Store;
+use crate::operations::backup::state_damage::StateDamage;
+use crate::operations::backup::state_files::TABLES;
+use crate::types::error::panic_message;
 use crate::types::machine::files::{Scrubbed, StateFiles};
 
 const STEP_BYTES: usize = 1 << 20;
@@ -32,6 +38,28 @@ impl StateFiles for Scrubber {
             Err(_) if state.is_closed() => Ok(Scrubbed::default()),
             outcome => outcome,
         }
+    }
+}
+
+impl StateDamage {
+    /// Makes one pass over the tables of a stopped replica, if it has any.
+    pub(crate) fn of_tables(dir: &Path) -> Option<String> {
+        let pass = || -> io::Result<()> {
+            let database = Database::open_read_only(dir, STEP_BYTES)?;
+            let state = State::of(&database)?;
+            let mut next = Some(Vec::new());
+            while let Some(cursor) = next {
+                next = step(&state, &cursor)?.next;
+            }
+            Ok(())
+        };
+
+        let path = Some(dir.join(TABLES)).filter(|path| fs::is_present(path))?;
+        let cause = match catch_unwind(pass) {
+            Ok(result) => result.err()?.to_string(),
+            Err(panic) => panic_message(&*panic),
+        };
+        Some(format!("{} cannot be read: {cause}", path.display()))
     }
 }
 

@@ -284,7 +284,9 @@ mod tests {
 
     fn assert_passes(seed: u64, steps: &[usize], on_disk: bool) {
         let steps = Some(steps.to_vec());
-        let arguments = ClusterArguments { on_disk, steps, ..ClusterArguments::default() };
+        // These seeds failed without the variants, which would change their steps.
+        let without = Action::variants().to_vec();
+        let arguments = ClusterArguments { on_disk, without, steps, ..ClusterArguments::default() };
         let outcome = arguments.simulation().run_seed(seed, &arguments.options());
         assert!(outcome.broken.is_none(), "{outcome}");
     }

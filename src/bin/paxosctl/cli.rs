@@ -62,6 +62,7 @@ paxosctl verify --all file:///mnt/backups
 paxosctl snapshot /var/lib/kv
 paxosctl clear-alarm /var/lib/kv
 paxosctl keep-state /var/lib/kv
+paxosctl allow-copy /var/lib/kv
 paxosctl trim /var/lib/kv
 paxosctl trim --slot 120000 /var/lib/kv
 paxosctl backup /var/lib/kv /mnt/backups

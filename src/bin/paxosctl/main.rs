@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 mod alarm;
+mod allow_copy;
 mod args;
 mod ask;
 mod backup;
@@ -106,6 +107,7 @@ fn run() -> Result<(), Failure> {
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::ClearAlarm(target) => alarm::run(&target),
         Verb::KeepState(target) => dispute::run(&target),
+        Verb::AllowCopy(target) => allow_copy::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Backup { target, url } => backup::run(&target, url),
         Verb::Export { target, file } => export::run(&target, &file),

@@ -11,7 +11,7 @@ use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
-use crate::outcome::{Failure, print_line};
+use crate::outcome::{Failure, print_error, print_line};
 use crate::progress;
 
 #[derive(Args, Debug, Eq, PartialEq)]
@@ -74,6 +74,8 @@ fn recover_log(survey: Survey, arguments: &Arguments) -> Result<Recovery, Failur
     let target = &arguments.target;
     if !target.json {
         print_line(survey.words());
+    } else if arguments.yes {
+        survey.state_damage().iter().for_each(|what| print_error(what));
     }
     if !arguments.yes {
         if target.json {
@@ -108,6 +110,7 @@ fn survey_json(survey: &Survey) -> Value {
         "accepted_at": ballot(facts.accepted_at),
         "unknown": facts.unknown,
         "damaged": facts.damaged,
+        "state_damage": survey.state_damage(),
         "missing": facts.missing.iter().map(|slot| slot.number()).collect::<Vec<_>>(),
         "promised": ballot(facts.promised),
         "refused": facts.refused.map(|(by, life)| json!({

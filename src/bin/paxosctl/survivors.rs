@@ -9,7 +9,7 @@ use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
 use crate::args::YES;
-use crate::outcome::{Failure, print_line};
+use crate::outcome::{Failure, print_error, print_line};
 use crate::progress;
 use crate::recover::{Arguments, failed, options};
 use crate::recover_groups::{LOSSES, numbers};
@@ -26,6 +26,9 @@ pub(crate) fn recover(arguments: &Arguments) -> Result<Recovery, Failure> {
         print_line("the other hosts must never start from their old directories again");
     } else if !arguments.yes {
         print_line(json!({ "groups": survivors.groups().iter().map(to_json).collect::<Value>() }));
+    } else {
+        let damage = survivors.groups().iter().flat_map(|found| &found.damage);
+        damage.for_each(|what| print_error(what));
     }
     if !arguments.yes {
         return Err(Failure::Failed(format!("nothing was changed; to recover, add {YES}")));
@@ -43,16 +46,17 @@ fn node_directory(named: &str) -> PathBuf {
 }
 
 fn describe(found: &SurvivingGroup) -> String {
-    let SurvivingGroup { group, voters, survivors, committed, last, .. } = found;
+    let SurvivingGroup { group, voters, survivors, committed, last, damage, .. } = found;
     let voters = numbers(voters);
     if survivors.is_empty() {
         return format!("{group}, of hosts {voters}: no survivor");
     }
 
     let survivors = numbers(survivors);
-    format!(
+    let kept = format!(
         "{group}, of hosts {voters}: kept from {survivors} up to {last}, committed to {committed}"
-    )
+    );
+    damage.iter().fold(kept, |text, what| text + "\n  damaged: " + what)
 }
 
 fn to_json(found: &SurvivingGroup) -> Value {
@@ -63,5 +67,6 @@ fn to_json(found: &SurvivingGroup) -> Value {
         "survivors": ids(&found.survivors),
         "committed": found.committed.number(),
         "last": found.last.number(),
+        "damage": found.damage,
     })
 }

@@ -316,6 +316,14 @@ pub(crate) enum Verb {
     #[command(verbatim_doc_comment, mut_arg("timeout", default("60")))]
     KeepState(OneNode),
 
+    /// Let lagging replicas overwrite their old states with this node's
+    ///
+    /// Use it when health advises it, the other replicas cannot be started, and the
+    /// disks have no room for a second copy. On a host, it applies to all groups unless --group
+    /// names one. If this node is lost during the copy, so is the old state.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    AllowCopy(OneNode),
+
     /// Delete the part of a node's log that its snapshot covers
     ///
     /// Nodes also trim automatically, but keep a tail of the log for peers that lag slightly.

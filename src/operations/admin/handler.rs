@@ -18,6 +18,7 @@ use crate::low_level::node::control::{self, reconfigure, transfer};
 use crate::low_level::node::{Node, NodeIdentity};
 use crate::operations::admin::alarm;
 use crate::operations::admin::change::ChangeRequest;
+use crate::operations::admin::copies;
 use crate::operations::admin::diagnosis::Diagnosis;
 use crate::operations::admin::dispute;
 use crate::operations::admin::export::ExportStream;
@@ -182,6 +183,10 @@ impl Handler {
                 alarm::clear(self.identity.replica, started.map(|(_, shared)| shared).collect())
                     .await
             }
+            (Request::AllowCopy, Some(groups)) => {
+                let started = groups.host().started().into_iter();
+                copies::allow(self.identity.replica, started.map(|(_, shared)| shared).collect())
+            }
             (Request::Export { .. } | Request::ExportStream, Some(groups))
                 if !groups.has_only_main_group() =>
             {
@@ -251,6 +256,9 @@ impl Handler {
                 alarm::clear(self.identity.replica, vec![Arc::clone(&self.shared)]).await
             }
             Request::KeepState => dispute::keep_state(self.identity.replica, &self.shared).await,
+            Request::AllowCopy => {
+                copies::allow(self.identity.replica, vec![Arc::clone(&self.shared)])
+            }
             Request::Export { file } => self.export(&file).await,
             Request::ExportStream => error_answer(false, &"this request needs a connection"),
             Request::Change(change) => self.change(change).await,

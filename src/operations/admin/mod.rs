@@ -17,6 +17,7 @@ mod alarm;
 mod backups;
 mod change;
 mod connection;
+mod copies;
 mod diagnosis;
 mod directory;
 mod dispute;
@@ -40,6 +41,7 @@ pub use alarm::AlarmReport;
 pub use backups::{BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport};
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
+pub use copies::AllowedCopiesReport;
 #[cfg(feature = "service")]
 pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
 pub use directory::{has_several_groups, node_record};

@@ -16,6 +16,7 @@ use crate::operations::admin::backups::{
     BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport,
 };
 use crate::operations::admin::change::ChangeRequest;
+use crate::operations::admin::copies::AllowedCopiesReport;
 use crate::operations::admin::dispute::KeptStateReport;
 use crate::operations::admin::groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
@@ -60,6 +61,8 @@ pub enum Request {
     ClearAlarm,
     /// Settles a dispute between states in favour of this replica's.
     KeepState,
+    /// Lets the peers that wait for a copy of this node's state overwrite their own.
+    AllowCopy,
     /// Writes a backup.
     Export {
         /// The absolute path of a new file, as seen by the node's process.
@@ -114,7 +117,7 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 22] = [
+const VERBS: [(&str, ParseArguments); 23] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -131,6 +134,7 @@ const VERBS: [(&str, ParseArguments); 22] = [
     }),
     ("clear-alarm", |rest| no_arguments(rest, Request::ClearAlarm)),
     ("keep-state", |rest| no_arguments(rest, Request::KeepState)),
+    ("allow-copy", |rest| no_arguments(rest, Request::AllowCopy)),
     ("export", |rest| {
         let ExportArguments { file } = arguments(rest)?;
         Ok(Request::Export { file })
@@ -280,6 +284,7 @@ impl Request {
             | Self::Snapshot
             | Self::ClearAlarm
             | Self::KeepState
+            | Self::AllowCopy
             | Self::ExportStream
             | Self::Groups
             | Self::Drain
@@ -301,6 +306,7 @@ impl Request {
             Self::Trim { .. } => "trim",
             Self::ClearAlarm => "clear-alarm",
             Self::KeepState => "keep-state",
+            Self::AllowCopy => "allow-copy",
             Self::Export { .. } => "export",
             Self::ExportStream => "export-stream",
             Self::Backup { .. } => "backup",
@@ -420,6 +426,8 @@ pub enum Answer {
     Superseded(SupersedeReport),
     /// The answer to [`Request::ExportStream`]. The file's bytes follow, until the connection closes.
     Exporting(SnapshotReport),
+    /// The answer to [`Request::AllowCopy`].
+    CopiesAllowed(AllowedCopiesReport),
 }
 
 /// An error answer.
@@ -551,6 +559,7 @@ mod tests {
             Request::Snapshot,
             Request::ClearAlarm,
             Request::KeepState,
+            Request::AllowCopy,
             Request::ExportStream,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },

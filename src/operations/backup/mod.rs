@@ -12,7 +12,9 @@
 //! - Existing files are never overwritten.
 
 pub(crate) mod bootstrap;
-mod error;
+#[cfg(feature = "wal")]
+pub(crate) mod checksums;
+pub(crate) mod error;
 pub(crate) mod file;
 #[cfg(feature = "wal")]
 mod in_place;
@@ -26,6 +28,8 @@ mod progress;
 #[cfg(feature = "wal")]
 pub(crate) mod recover;
 pub(crate) mod sink;
+#[cfg(feature = "wal")]
+pub(crate) mod state_damage;
 #[cfg(feature = "wal")]
 pub(crate) mod state_files;
 #[cfg(feature = "wal")]
@@ -85,6 +89,9 @@ pub struct Backup {
     path: PathBuf,
     info: BackupInfo,
     application: Option<String>,
+    /// The addresses of the voters in its snapshot.
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "for a service's restore"))]
+    pub(crate) addresses: Vec<String>,
 }
 
 impl Backup {
@@ -94,12 +101,19 @@ impl Backup {
     ///
     /// Fails if the file is unreadable, damaged, or of another format version.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
-        struct NameOnly(Option<String>);
-        impl Sink for NameOnly {
+        #[derive(Default)]
+        struct Names {
+            application: Option<String>,
+            addresses: Vec<String>,
+        }
+        impl Sink for Names {
             fn application(&mut self, name: &str) {
-                self.0 = Some(name.to_owned());
+                self.application = Some(name.to_owned());
             }
-            fn snapshot_meta(&mut self, _: &SnapshotMeta) -> Result<(), BackupError> {
+            fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
+                let voters =
+                    meta.governs.last().into_iter().flat_map(|last| last.membership.voters());
+                self.addresses = voters.flat_map(|voter| voter.addresses.clone()).collect();
                 Ok(())
             }
             fn image(&mut self, _: &[u8]) -> Result<(), BackupError> {
@@ -114,9 +128,10 @@ impl Backup {
         }
 
         let path = path.as_ref();
-        let mut name = NameOnly(None);
-        let info = Self::read_into(path, &mut name)?;
-        Ok(Self { path: path.to_owned(), info, application: name.0 })
+        let mut names = Names::default();
+        let info = Self::read_into(path, &mut names)?;
+        let Names { application, addresses } = names;
+        Ok(Self { path: path.to_owned(), info, application, addresses })
     }
 
     /// Returns the setting `application` of the node that was backed up, if it had one.

@@ -33,6 +33,7 @@ use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::bootstrap::{Founded, found};
 use crate::operations::backup::error::{BackupError, failed};
 use crate::operations::backup::in_place;
+use crate::operations::backup::state_damage::StateDamage;
 use crate::operations::backup::state_files::{self, StoredState};
 use crate::operations::backup::stopped::{Extent, copy_directory};
 use crate::runtime::snapshot::status::SnapshotInfo;
@@ -163,6 +164,7 @@ pub struct Survey {
     /// The directory that holds the log and the state directories.
     pub(crate) home: PathBuf,
     state: StoredState,
+    state_damage: StateDamage,
     pub(crate) inspection: Inspection,
     recovered: Recovered,
     found: SurveyFacts,
@@ -215,7 +217,13 @@ pub struct SurveyFacts {
 /// Fails if the directory is in use or unreadable. After [`RecoveryError::Unfinished`], call
 /// [`Recovery::resume`].
 pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
-    let paths = Paths::of(dir.as_ref())?;
+    let survey = survey_log(dir.as_ref())?;
+    Ok(Survey { state_damage: StateDamage::of(&survey.state), ..survey })
+}
+
+/// Like [`survey`], without reading the state machine's files.
+pub(crate) fn survey_log(dir: &Path) -> Result<Survey, RecoveryError> {
+    let paths = Paths::of(dir)?;
     if paths.is_unfinished() || in_place::is_unfinished(&paths.dir) {
         return Err(RecoveryError::Unfinished { dir: paths.dir });
     }
@@ -251,10 +259,18 @@ pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
     };
 
     // The log may be a link to another disk.
-    let mut home = std::path::absolute(&dir).map_err(failed("cannot resolve", dir.as_ref()))?;
+    let mut home = std::path::absolute(dir).map_err(failed("cannot resolve", dir))?;
     home.pop();
     let state = StoredState::find(&home, &inspection, &recovered);
-    Ok(Survey { paths, home, state, inspection, recovered, found })
+    Ok(Survey {
+        paths,
+        home,
+        state,
+        state_damage: StateDamage::default(),
+        inspection,
+        recovered,
+        found,
+    })
 }
 
 /// Returns the committed slots that are in neither the log nor the snapshot.
@@ -281,6 +297,11 @@ impl Survey {
     /// Returns the survivor's state.
     pub fn facts(&self) -> &SurveyFacts {
         &self.found
+    }
+
+    /// Describes the damage that was found in the state machine's files. A recovery copies it.
+    pub fn state_damage(&self) -> Vec<String> {
+        self.state_damage.descriptions().collect()
     }
 
     /// Describes for an operator what a recovery would keep and lose.
@@ -366,6 +387,10 @@ impl Survey {
                 missing.len()
             ));
         }
+        let of_state = self.state_damage.descriptions();
+        lines.extend(
+            of_state.map(|what| format!("damaged:   {what}; add another survivor with --with")),
+        );
         lines.extend(self.state.check().err().map(|error| format!("missing:   {error}")));
         lines
     }
@@ -385,7 +410,7 @@ impl Survey {
     pub fn recover(self, options: WalOptions) -> Result<Recovery, RecoveryError> {
         self.state.check()?;
         self.recover_with(options, |survey, wal, format| {
-            survey.state.copy_to(&survey.home, NodeIdentity::of(format))?;
+            survey.state.copy_to(&survey.home, NodeIdentity::of(format), &[])?;
             found(wal, survey.found.cluster, |sink| {
                 copy_directory(&mut survey.inspection, &survey.recovered, Extent::Survivor, sink)
             })

@@ -11,6 +11,7 @@ use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
 use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::checksums::CHECKSUMS;
 use crate::operations::backup::error::{BackupError, failed};
 use crate::operations::backup::in_place::sync_dir;
 
@@ -24,7 +25,6 @@ pub(crate) const DAMAGED: &str = "paxos-damaged";
 /// Holds the reason why the last start could not use the files.
 pub(crate) const UNUSABLE: &str = "paxos-unusable";
 /// The database of a `TableApp`.
-#[cfg(feature = "service")]
 pub(crate) const TABLES: &str = "tables.db";
 /// What the last start of a `TableApp` could drop, and what it declared. Neither holds any state.
 pub(crate) const DROPPED_FIELDS: &str = "dropped-fields";
@@ -94,7 +94,7 @@ impl StoredState {
         let is_foreign =
             fs::read_to_string(dir.join(OWNER)).is_ok_and(|line| line != owner_line(owner));
         let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| fs::is_present(dir.join(mark)));
-        let records = [OWNER, DROPPED_FIELDS, TABLE_NAMES];
+        let records = [OWNER, DROPPED_FIELDS, TABLE_NAMES, CHECKSUMS];
         let has_files = fs::read_dir(&dir)
             .into_iter()
             .flatten()
@@ -112,8 +112,14 @@ impl StoredState {
         Err(BackupError::StateUnusable { dir: dir.clone() })
     }
 
-    /// Gives the replica `owner` in `home` a durable copy of a managed directory.
-    pub(crate) fn copy_to(&self, home: &Path, owner: NodeIdentity) -> Result<(), BackupError> {
+    /// Gives the replica `owner` in `home` a durable copy of a managed directory, without the
+    /// `skipped` files.
+    pub(crate) fn copy_to(
+        &self,
+        home: &Path,
+        owner: NodeIdentity,
+        skipped: &[&Path],
+    ) -> Result<(), BackupError> {
         let Self::Managed(source) = self else { return self.check() };
         let root = home.join(ROOT);
         let parent = cluster_dir(home, owner.cluster);
@@ -122,7 +128,7 @@ impl StoredState {
         }
 
         let target = replica_dir(home, owner);
-        copy_tree(source, &target)?;
+        copy_tree(source, &target, skipped)?;
         let path = target.join(OWNER);
         let write_owner = || {
             let mut file = private::create_env_file(&path)?;
@@ -135,7 +141,7 @@ impl StoredState {
 }
 
 /// Copies a directory durably, without its [`OWNER`].
-fn copy_tree(source: &Path, target: &Path) -> Result<(), BackupError> {
+fn copy_tree(source: &Path, target: &Path, skipped: &[&Path]) -> Result<(), BackupError> {
     private::create_dir(target).map_err(failed("cannot create", target))?;
     for entry in fs::read_dir(source).map_err(failed("cannot list", source))? {
         let entry = entry.map_err(failed("cannot list", source))?;
@@ -143,8 +149,8 @@ fn copy_tree(source: &Path, target: &Path) -> Result<(), BackupError> {
         let to = target.join(entry.file_name());
 
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            copy_tree(&from, &to)?;
-        } else if entry.file_name() != OWNER {
+            copy_tree(&from, &to, skipped)?;
+        } else if entry.file_name() != OWNER && !skipped.contains(&&*from) {
             copy_file(&from, &to).map_err(failed("cannot copy", &from))?;
         }
     }

@@ -4,6 +4,7 @@
 //!
 //! - A backup's files are deleted only after its manifest.
 //! - A request that fails stops no other deletion.
+//! - An object that the bucket still protects is left for a later round, which is no failure.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -116,7 +117,7 @@ impl Destination {
         for (prefix, Leftover { files, uploads }) in leftovers {
             deletions.push(self.abort(uploads).boxed());
             if !files.is_empty() {
-                deletions.push(self.delete_if_incomplete(prefix, files).boxed());
+                deletions.push(self.delete_if_incomplete(prefix, files).map(unless_locked).boxed());
             }
         }
         try_all(deletions).await
@@ -146,9 +147,8 @@ impl Destination {
     }
 
     async fn delete_prefixes(&self, prefixes: Vec<String>) -> Result<(), ArchiveError> {
-        let deletions =
-            prefixes.into_iter().map(|prefix| self.delete_prefix(prefix).boxed()).collect();
-        try_all(deletions).await
+        let delete = |prefix| self.delete_prefix(prefix).map(unless_locked).boxed();
+        try_all(prefixes.into_iter().map(delete).collect()).await
     }
 
     async fn delete_prefix(&self, prefix: String) -> Result<(), ArchiveError> {
@@ -166,6 +166,16 @@ impl Destination {
     async fn delete_files(&self, files: Vec<Object>) -> Result<(), ArchiveError> {
         let deletions = files.iter().map(|file| self.store.delete(&file.key).boxed()).collect();
         try_all(deletions).await
+    }
+}
+
+fn unless_locked(deleted: Result<(), ArchiveError>) -> Result<(), ArchiveError> {
+    match deleted {
+        Err(error) if error.is_locked() => {
+            tracing::debug!(%error, "the object is deleted once its protection has ended");
+            Ok(())
+        }
+        deleted => deleted,
     }
 }
 

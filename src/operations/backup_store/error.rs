@@ -2,6 +2,9 @@
 
 use std::io;
 
+/// The kind of error with which a bucket refuses to change an object that it still protects.
+pub(super) const LOCKED: io::ErrorKind = io::ErrorKind::WouldBlock;
+
 /// An error in storing, finding or reading a backup. It never contains a secret key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -47,6 +50,10 @@ pub enum ArchiveError {
 impl ArchiveError {
     pub(super) fn is_not_found(&self) -> bool {
         matches!(self, Self::Io { error, .. } if error.kind() == io::ErrorKind::NotFound)
+    }
+
+    pub(super) fn is_locked(&self) -> bool {
+        matches!(self, Self::Io { error, .. } if error.kind() == LOCKED)
     }
 
     pub(super) fn damaged(url: impl Into<String>, reason: impl Into<String>) -> Self {

@@ -27,6 +27,8 @@ pub struct BackupOptions {
     pub restore_retry: Duration,
     /// The address of an S3-compatible service, such as `https://minio:9000`. Default: Amazon S3.
     pub endpoint: Option<String>,
+    /// Whether requests name the bucket in the host name instead of the path. Default false.
+    pub virtual_hosted: bool,
     /// A PEM file of certificates to trust besides the system's: authorities, or the service's own.
     pub ca_file: Option<PathBuf>,
     /// The bucket's region. Default `us-east-1`.
@@ -59,6 +61,7 @@ impl Default for BackupOptions {
             verify_interval: Some(Duration::from_secs(24 * 3600)),
             restore_retry: Duration::from_secs(600),
             endpoint: None,
+            virtual_hosted: false,
             ca_file: None,
             region: None,
             access_key_id: None,

@@ -320,6 +320,7 @@ impl Driver {
             return;
         }
 
+        self.snapshots.views.note_report(from, report.is_stateless());
         let earlier = self.handover.reports.insert(from, (report, now));
         if report.is_stateless() || earlier.is_some_and(|(earlier, _)| earlier.is_stateless()) {
             self.timer.published = None;

@@ -234,6 +234,8 @@ impl Driver {
                 }
                 #[cfg(feature = "service")]
                 Control::StateDamaged(failure) => self.on_state_damaged(*failure),
+                #[cfg(all(unix, feature = "ctl"))]
+                Control::AllowCopies => self.allow_copies(),
                 Control::PreferLeader(host) => self.prefer_leader(host),
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),

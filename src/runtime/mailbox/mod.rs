@@ -108,6 +108,9 @@ pub(crate) enum Control {
     /// The state is damaged. Holds the reason to stop with if it cannot be replaced now.
     #[cfg(feature = "service")]
     StateDamaged(Box<StopReason>),
+    /// Lets the peers that wait for a copy discard their states without a quorum.
+    #[cfg(all(unix, feature = "ctl"))]
+    AllowCopies,
     /// Sets the host that leader balancing ranks first.
     PreferLeader(Option<ReplicaId>),
     Transfer(TransferRequest),

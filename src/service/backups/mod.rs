@@ -18,6 +18,7 @@ mod dump;
 mod images;
 mod layout;
 mod lost_groups;
+mod merge;
 mod meters;
 pub(super) mod restore;
 mod restore_source;

@@ -177,7 +177,12 @@ impl RestoreOrder {
         // Backups of release 0.1.3 have no lineage.
         let stored: Lineage =
             serde_json::from_value(backup.manifest().lineage.clone()).unwrap_or_default();
-        self.lineage.merge(&stored.inherited_by(self.format.cluster));
+        // The restore replaces those clusters from any voter's place, not only from a survivor's.
+        for order in stored.orders.iter().rev() {
+            self.replaces(order.cluster);
+        }
+        self.lineage.round_floor = self.lineage.round_floor.max(stored.round_floor);
+        self.lineage.old_voters = stored.old_voters;
         self.replaces(backup.id().cluster());
     }
 
@@ -186,6 +191,7 @@ impl RestoreOrder {
         let info = backup.info();
         if self.lineage.orders.is_empty() {
             self.replaces(info.origin.cluster);
+            self.lineage.old_voters.clone_from(&backup.addresses);
         }
 
         let contents = Contents {

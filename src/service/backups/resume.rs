@@ -255,7 +255,8 @@ impl Restoring {
         Ok(())
     }
 
-    /// Lists some groups, which makes `listed` in all, and waits until they have their voters.
+    /// Lists some groups, which makes `listed` in all, and waits until they have their voters. A
+    /// damaged group gets its voters by ordinary moves, once it has been repaired.
     async fn spread(&self, mut wave: Vec<GroupSpec>, listed: usize) -> Result<(), String> {
         let founder = self.groups.host.id();
         let avoid = down_hosts(&self.backups.state, &self.groups);
@@ -271,6 +272,12 @@ impl Restoring {
             let done = listed - wave.len();
             self.progress.set_step(format!("{done} of {total} groups are replicated"));
             sleep(POLL_PAUSE).await;
+
+            let damaged = self.groups.groups_with_damage();
+            for GroupSpec { group, .. } in wave.extract_if(.., |spec| damaged.contains(&spec.group))
+            {
+                tracing::warn!("{group} is damaged, so the restore continues without its replicas");
+            }
 
             let catalog = self.groups.catalog();
             wave.retain(|spec| {

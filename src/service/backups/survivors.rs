@@ -5,18 +5,20 @@ use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
 use paxos_core::bootstrap::{known_prefix, salvage};
-use paxos_core::ids::{ClusterId, Epoch, GroupId, ReplicaId, Slot};
-use paxos_core::port::{Recovered, StorageError};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
+use paxos_core::port::StorageError;
 use paxos_storage::WalOptions;
 use paxos_storage::inspect::Inspection;
 
 use super::layout::{FirstLog, Layout, PLAN_FILE, Plan, RESTORE_DIR};
+use super::merge::{Merged, Others, Replica, merge};
 use super::{GROUP_ZERO, stored_catalog};
 use crate::low_level::node::NodeIdentity;
-use crate::operations::backup::recover::missing;
-use crate::operations::backup::state_files::StoredState;
+use crate::operations::backup::error::failed;
+use crate::operations::backup::recover::survey_log;
+use crate::operations::backup::state_files::replica_dir;
 use crate::operations::backup::stopped::{Extent, copy_directory};
-use crate::operations::backup::{Progress, Recovery, RecoveryError, Survey, survey};
+use crate::operations::backup::{Progress, Recovery, RecoveryError, Survey};
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::groups::{Catalog, RestoreStep};
 
@@ -34,6 +36,8 @@ pub struct SurvivingGroup {
     pub committed: Slot,
     /// The last slot that is kept.
     pub last: Slot,
+    /// The damage that was found in the survivors' on-disk states, and what becomes of it.
+    pub damage: Vec<String>,
 }
 
 /// The directories of a cluster's stopped nodes. They stay locked and unmodified while this exists.
@@ -43,8 +47,7 @@ pub struct SurvivingGroup {
 pub struct Survivors {
     directory: Directory,
     first: Survey,
-    /// The other survivors' logs, each with the directory that holds it.
-    others: Vec<(Inspection, PathBuf)>,
+    others: Others,
     /// The plan of the restore or the recovery that created the cluster, and the survivor that has it.
     old_plan: Option<(Plan, ReplicaId)>,
     layout: Layout,
@@ -115,7 +118,7 @@ impl Survivors {
         progress.set_step(format!("reading {}", dir.display()));
         let directory = lock(dir)?;
         let record = directory.record().map_err(refusal)?.unwrap_or_default();
-        let first = survey(directory.log())?;
+        let first = survey_log(&directory.log())?;
 
         let cluster = first.facts().cluster;
         let mut old_plan = read_plan(&directory, cluster).map(|plan| (plan, first.facts().replica));
@@ -123,7 +126,7 @@ impl Survivors {
             return Err(restored_already(dir));
         }
 
-        let mut inspections = Vec::new();
+        let mut opened = Others::default();
         for other in others {
             progress.set_step(format!("reading {}", other.display()));
             let other_directory = lock(other)?;
@@ -134,12 +137,12 @@ impl Survivors {
             if let Some(plan) = read_plan(&other_directory, cluster) {
                 old_plan.get_or_insert((plan, inspection.format().replica));
             }
-            inspections.push((inspection, other.join(REPLICA)));
+            opened.logs.push((inspection, other.join(REPLICA)));
         }
 
-        progress.set_step("reading the catalog of groups");
+        progress.set_step("reading the groups, and verifying their files");
         let layout = Layout { has_main: !record.is_host, ..Layout::default() };
-        Ok(Self { directory, first, others: inspections, old_plan, layout, groups: Vec::new() })
+        Ok(Self { directory, first, others: opened, old_plan, layout, groups: Vec::new() })
     }
 
     async fn with_plan(mut self) -> Result<Self, RecoveryError> {
@@ -185,7 +188,7 @@ impl Survivors {
 
     async fn read_catalog(&mut self) -> Result<Catalog, RecoveryError> {
         let merged = merge(&mut self.first, &mut self.others, GROUP_ZERO)?;
-        let Merged { inspection, recovered, .. } =
+        let Merged { base: Replica { inspection, recovered, .. }, .. } =
             merged.ok_or_else(|| refusal("no survivor has an intact group 0; restore a backup"))?;
 
         let read = if self.layout.has_main {
@@ -221,13 +224,14 @@ impl Survivors {
         voters: Vec<ReplicaId>,
     ) -> Result<&SurvivingGroup, RecoveryError> {
         let merged = merge(&mut self.first, &mut self.others, group)?;
-        let recovered = merged.as_ref().map(|merged| &merged.recovered);
+        let recovered = merged.as_ref().map(|merged| &merged.base.recovered);
         let committed = recovered.map_or(Slot::ZERO, known_prefix);
         let last = recovered.and_then(|recovered| salvage(recovered).pop());
         let last = last.map_or(committed, |kept| kept.slot);
 
-        let survivors = merged.map(|merged| merged.hosts).unwrap_or_default();
-        self.groups.push(SurvivingGroup { group, voters, survivors, committed, last });
+        let (survivors, damage) =
+            merged.map(|merged| (merged.hosts, merged.damage)).unwrap_or_default();
+        self.groups.push(SurvivingGroup { group, voters, survivors, committed, last, damage });
         Ok(self.groups.last().expect("it was just added"))
     }
 
@@ -262,10 +266,17 @@ impl Survivors {
                 // The id of an empty successor may be that of an unfinished one (rule B5).
                 let is_listed = groups.binary_search_by_key(&group, |listed| listed.group).is_ok();
                 let merged = merge(first, &mut others, group)?.filter(|_| is_listed);
-                merged.map_or(Ok(()), |Merged { inspection, recovered, state, .. }| {
-                    state.copy_to(home, NodeIdentity { group, ..NodeIdentity::of(format) })?;
-                    copy_directory(inspection, &recovered, Extent::Survivor, sink)
-                })
+                let Some(Merged { base, repairs, .. }) = merged else { return Ok(()) };
+
+                let owner = NodeIdentity { group, ..NodeIdentity::of(format) };
+                // The damaged bytes may be unreadable.
+                let damaged: Vec<_> = repairs.iter().map(|repair| &*repair.damaged).collect();
+                base.state.copy_to(home, owner, &damaged)?;
+                let dir = replica_dir(home, owner);
+                for repair in repairs {
+                    repair.apply(&dir).map_err(failed("cannot repair a file in", &dir))?;
+                }
+                copy_directory(base.inspection, &base.recovered, Extent::Survivor, sink)
             })
         })
     }
@@ -276,94 +287,4 @@ fn lock(dir: &Path) -> Result<Directory, RecoveryError> {
         return Err(refusal(format!("{} is not the directory of a node", dir.display())));
     }
     Directory::lock(dir).map_err(refusal)
-}
-
-/// The replica of a group with the longest committed prefix, with the later votes of all others.
-struct Merged<'a> {
-    inspection: &'a mut Inspection,
-    recovered: Recovered,
-    state: StoredState,
-    hosts: Vec<ReplicaId>,
-}
-
-fn merge<'a>(
-    first: &'a mut Survey,
-    others: &'a mut [(Inspection, PathBuf)],
-    group: GroupId,
-) -> Result<Option<Merged<'a>>, StorageError> {
-    let mut hosts = Vec::new();
-    let mut replicas = Vec::new();
-    let others = others.iter_mut().map(|(inspection, home)| (inspection, &*home));
-    for (inspection, home) in [(&mut first.inspection, &first.home)].into_iter().chain(others) {
-        inspection.turn_to(GROUP_ZERO);
-        let host = inspection.format().replica;
-        if inspection.turn_to(group) {
-            let recovered = inspection.recovered()?;
-            let is_empty_joiner = known_prefix(&recovered) == Slot::ZERO
-                && recovered.format.membership.epoch() > Epoch::FIRST;
-            let state = StoredState::find(home, inspection, &recovered);
-            let has_state = match state {
-                StoredState::WithLog | StoredState::Managed(_) => true,
-                StoredState::Unmanaged => *home == first.home,
-                StoredState::Unusable(_) => false,
-            };
-
-            if has_state && !is_empty_joiner && missing(&recovered).is_empty() {
-                hosts.push(host);
-                replicas.push((inspection, recovered, state));
-            }
-        }
-    }
-    hosts.sort_unstable();
-    hosts.dedup();
-
-    replicas.sort_by_key(|(_, recovered, _)| known_prefix(recovered));
-    let Some((inspection, mut recovered, state)) = replicas.pop() else { return Ok(None) };
-    for (_, other, _) in replicas {
-        add_votes(&mut recovered, other);
-    }
-    Ok(Some(Merged { inspection, recovered, state, hosts }))
-}
-
-fn add_votes(recovered: &mut Recovered, other: Recovered) {
-    recovered.chosen.extend(other.chosen);
-    recovered.votes.extend(other.votes);
-    // `salvage` keeps the last vote that it finds for a slot.
-    recovered.votes.sort_by_key(|vote| (vote.slot, vote.ballot));
-}
-
-#[cfg(test)]
-mod tests {
-    use paxos_core::ballot::Ballot;
-    use paxos_core::bootstrap::SalvageReason;
-    use paxos_core::ids::{ClusterId, Incarnation};
-    use paxos_core::port::RecoveredVote;
-    use paxos_core::value::Value;
-
-    use super::super::layout::founder_format;
-    use super::*;
-
-    #[test]
-    fn vote_with_the_highest_ballot_of_any_survivor_is_kept() {
-        let replica = ReplicaId::new(1);
-        let ballot = |round| Ballot::new(round, replica);
-        let survivor = |committed, votes: &[(u64, u64)]| {
-            let format = founder_format(ClusterId::new(1), GROUP_ZERO, replica);
-            let vote = |&(slot, round)| RecoveredVote {
-                slot: Slot::new(slot),
-                ballot: ballot(round),
-                value: Value::Noop,
-            };
-            Recovered {
-                committed: Slot::new(committed),
-                votes: votes.iter().map(vote).collect(),
-                ..Recovered::formatted(format, Incarnation::first(0))
-            }
-        };
-
-        let mut recovered = survivor(5, &[(6, 3), (7, 1)]);
-        add_votes(&mut recovered, survivor(4, &[(5, 2), (6, 2), (7, 2), (8, 2)]));
-        let kept: Vec<_> = salvage(&recovered).iter().map(|kept| kept.grounds).collect();
-        assert_eq!(kept, [3, 2, 2].map(|round| SalvageReason::Accepted(ballot(round))));
-    }
 }

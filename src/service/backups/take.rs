@@ -150,7 +150,11 @@ impl Job<'_> {
             layout.position = now_millis;
         }
 
-        let lineage = self.backups.state.discovery.lineage.borrow().inherited_by(self.id.cluster());
+        let state = &self.backups.state;
+        let mut lineage = state.discovery.lineage.borrow().inherited_by(self.id.cluster());
+        let hosts = self.groups.hosts.membership();
+        lineage.old_voters =
+            hosts.voters().iter().flat_map(|voter| voter.addresses.clone()).collect();
         Ok(Manifest {
             application: self.groups.settings.application.clone(),
             cluster_name: self.groups.settings.cluster_name.clone(),

@@ -5,6 +5,7 @@
 //! - A directory is created after its replica, and deleted only after the log has retired that.
 //! - Files that are marked as damaged, or as another replica's, are never opened.
 
+mod checksums;
 mod files;
 mod replacement;
 

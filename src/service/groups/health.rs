@@ -4,8 +4,8 @@
 //!
 //! - Only a starting host waits for new replicas, so a repair takes no serving host out of service.
 //! - A replica makes its host unready only if another host's replica is in a better condition, so
-//!   one group cannot make every host unready. The exceptions are a fault of the shared disk,
-//!   damaged files, and a host whose replicas are all faulty.
+//!   one group cannot make every host unready. The exceptions are a fault of the shared disk, and
+//!   a host whose replicas are all faulty.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,14 @@ fn with_group_names(groups: &[GroupId], problem: Problem) -> Option<Problem> {
     Some(Problem { cause: format!("{groups}: {}", problem.cause), ..problem })
 }
 
+fn blocked_problem() -> Problem {
+    Problem::warning(
+        "replicas_blocked",
+        "this host cannot get a replica, because the files of all others are damaged",
+        "find their hosts with `paxosctl groups`, and follow the health of those",
+    )
+}
+
 /// Returns one problem per name and severity, with the cause of its first group.
 fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Problem> {
     let faulty = survey.findings.iter().filter(|finding| finding.condition == Condition::Faulty);
@@ -59,10 +67,7 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let mut merged = BTreeMap::<_, (Problem, Vec<GroupId>)>::new();
     for Finding { group, problems, .. } in survey.findings {
         for mut problem in problems {
-            let is_disk_problem = matches!(
-                problem.name.as_str(),
-                "disk_full" | "disk_stalled" | "state_repair" | "state_damaged"
-            );
+            let is_disk_problem = matches!(problem.name.as_str(), "disk_full" | "disk_stalled");
             if !(is_disk_problem || are_all_faulty || better_elsewhere.contains(&group)) {
                 problem.severity = Severity::Warning;
             }
@@ -112,13 +117,16 @@ impl Groups {
         let mut was_unready = false;
         loop {
             let mut survey = self.survey();
-            let pending = core::mem::take(&mut survey.pending);
+            let mut pending = core::mem::take(&mut survey.pending);
+            let blocked = self.blocked_among(&pending).await;
+            pending.retain(|group| !blocked.contains(group));
             has_caught_up |= survey.has_current_hosts && pending.is_empty();
             let mut pause = SCAN_PAUSE + SCAN_PAUSE_PER_GROUP * survey.total as u32;
 
             let better_elsewhere = self.better_elsewhere(&survey.findings).await;
             let mut problems = summarize(survey, &better_elsewhere);
             problems.extend(self.dead_hosts_problem().into_iter().chain(self.zone_problem()));
+            problems.extend(with_group_names(&blocked, blocked_problem()));
             let unready = problems.iter().find(|problem| problem.is_unready());
             if let Some(problem) = unready.filter(|_| !was_unready && !self.is_closed()) {
                 tracing::warn!(problem = problem.name, "this host is not ready: {problem}");

@@ -10,6 +10,7 @@
 mod admin;
 pub(super) mod any_replica;
 mod auto_raise;
+mod blocked;
 pub(super) mod catalog;
 mod catalog_log;
 mod census;

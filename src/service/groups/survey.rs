@@ -182,7 +182,11 @@ impl Survey {
         }
 
         // A replica that moves away stops by design, and one that moves here is behind by design.
-        if !entry.target.contains(&hosts.own) {
+        // Damage may keep it from moving.
+        let is_damage =
+            |problem: &Problem| [STATE_REPAIR, "state_damaged"].contains(&&*problem.name);
+        let is_damaged = local.iter().flat_map(|local| &local.problems).any(is_damage);
+        if !(entry.target.contains(&hosts.own) || votes && is_damaged) {
             return;
         }
         self.assigned += 1;

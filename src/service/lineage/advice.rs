@@ -68,6 +68,14 @@ impl Advice {
                  cluster on any contact. The others must then return with empty directories",
                 self.supersede(&[*replaced])
             ),
+            Wait::OldVoter { address, replaced } => format!(
+                "this node was restored, but its peer {} was a voter of cluster {replaced} and \
+                 does not answer. If that cluster returned, both would serve. Start that peer with \
+                 an empty directory, or remove it from `peers`. To start without it, and give up \
+                 every write since the backup, run {}",
+                address.escape_debug(),
+                self.supersede(&[*replaced])
+            ),
         }
     }
 }

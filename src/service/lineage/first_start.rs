@@ -12,8 +12,8 @@ use paxos_core::ids::ClusterId;
 use paxos_core::membership::KeyPin;
 
 use crate::service::lineage::verdict::is_outdated_contact;
-use crate::service::protocol::addresses::has_address;
-use crate::service::protocol::description::{Description, Round, answers};
+use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::description::{Description, Round, View, answers};
 use crate::service::protocol::orders::{Lineage, Order, Sighting};
 use crate::service::protocol::profile::Source;
 
@@ -38,6 +38,8 @@ pub(crate) enum Wait {
     OtherData { sighting: Sighting, is_silent: bool, clusters: Vec<ClusterId> },
     /// Too few of the listed peers are known to have nothing newer.
     Majority { agreeing: usize, listed: usize, replaced: ClusterId },
+    /// The listed peer at `address` was a voter of `replaced`, which the order could not stop.
+    OldVoter { address: String, replaced: ClusterId },
 }
 
 impl Wait {
@@ -47,6 +49,7 @@ impl Wait {
             Self::Superseded { .. } => "superseded",
             Self::OtherData { .. } => "other_data",
             Self::Majority { .. } => "no_majority",
+            Self::OldVoter { .. } => "old_voter_silent",
         }
     }
 }
@@ -199,18 +202,31 @@ impl Inquiry {
     fn check_majority(&self, lineage: &Lineage) -> Result<(), Wait> {
         let Source::Backup { cluster, .. } = self.own.source() else { return Ok(()) };
         let peers = || self.related().filter(|(address, _)| self.listed.contains(address));
-        let others = peers().filter(|(_, node)| self.agrees(node)).map(|(_, node)| node.key);
-        let agreeing = others.chain([self.own.key]).collect::<BTreeSet<_>>().len();
-
-        let is_listed = peers().any(|(_, node)| node.process == self.own.process);
-        let listed = (self.listed.len() + usize::from(!is_listed)).max(self.expected_peers);
-        let is_ordered = lineage.orders.iter().any(|order| order.is_explicit);
-        if agreeing * 2 > listed || is_ordered {
+        let others = || peers().filter(|(_, node)| self.agrees(node));
+        let keys = others().map(|(_, node)| node.key).chain([self.own.key]);
+        let agreeing = keys.collect::<BTreeSet<_>>().len();
+        if lineage.orders.iter().any(|order| order.is_explicit) {
             return Ok(());
         }
 
-        let replaced = lineage.orders.first().map_or(cluster, |order| order.cluster);
-        Err(Wait::Majority { agreeing, listed, replaced })
+        let is_listed = peers().any(|(_, node)| node.process == self.own.process);
+        let listed = (self.listed.len() + usize::from(!is_listed)).max(self.expected_peers);
+        if agreeing * 2 <= listed {
+            let replaced = lineage.orders.first().map_or(cluster, |order| order.cluster);
+            return Err(Wait::Majority { agreeing, listed, replaced });
+        }
+
+        // The order binds the old cluster only from the address of one of its voters.
+        let old: BTreeSet<_> = lineage.old_voters.iter().map(|at| canonical(at)).collect();
+        let own_addresses = self.own.view().into_iter().flat_map(View::addresses);
+        let mut starting = others().map(|(address, _)| address).chain(own_addresses);
+        let is_silent = |address: &String| !matches!(self.round.get(address), Some(Ok(_)));
+        match self.listed.iter().find(|address| old.contains(*address) && is_silent(address)) {
+            Some(address) if !starting.any(|address| old.contains(address)) => {
+                Err(Wait::OldVoter { address: address.clone(), replaced: cluster })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Returns whether `node` has no other data, and will tell every later restore about this one.

@@ -125,9 +125,27 @@ fn recovery_binds_only_in_the_place_of_a_survivor_that_is_gone() {
 }
 
 #[test]
-fn restore_binds_only_at_a_majority_of_the_addresses() {
-    assert_eq!(meet(&Cluster::old("c"), &Cluster::restored(2, "ab", "abc")), [Obey, Continue]);
-    assert_eq!(meet(&Cluster::old("bc"), &Cluster::restored(2, "a", "a")), [Continue, Yield]);
+fn restore_binds_from_the_place_of_any_voter() {
+    for restored in [("ab", "abc"), ("a", "a"), ("axy", "axy")] {
+        let restored = Cluster::restored(2, restored.0, restored.1);
+        assert_eq!(meet(&Cluster::old("c"), &restored), [Obey, Continue]);
+    }
+
+    let grown = Cluster::founded(1, "abcde", "cde", "abc");
+    assert_eq!(meet(&grown, &Cluster::restored(2, "ab", "abc")), [Obey, Continue]);
+    let shared_name = Cluster::founded(1, "abc", "bc", "bcx");
+    assert_eq!(meet(&shared_name, &Cluster::restored(2, "x", "bcx")), [Obey, Continue]);
+}
+
+#[test]
+fn restore_at_other_addresses_stops_neither_side() {
+    for peers in ["x", "abc"] {
+        let restored = Cluster::restored(2, "x", peers);
+        assert_eq!(meet(&Cluster::old("abc"), &restored), [Continue, Continue]);
+    }
+
+    let listing_it = Cluster::founded(1, "abc", "abc", "abcx");
+    assert_eq!(meet(&listing_it, &Cluster::restored(2, "x", "abx")), [Refuse, Continue]);
 }
 
 #[test]
@@ -196,6 +214,11 @@ fn two_clusters_never_both_stop_and_none_yields_to_a_smaller_one() {
         assert!(stopping == 0 || verdicts.contains(&Continue), "{verdicts:?} {old:?} {new:?}");
         assert!(verdicts[0] != Yield || old.voters.len() < voters.len(), "{old:?} {new:?}");
         assert!(verdicts[1] != Yield || voters.len() <= old.voters.len(), "{old:?} {new:?}");
+        if new.source == BACKUP {
+            let is_in_place = old.voters.chars().any(|host| voters.contains(host));
+            assert_eq!(verdicts[1], Continue, "{old:?} {new:?}");
+            assert!(!is_in_place || verdicts[0] == Obey, "{old:?} {new:?}");
+        }
         stops += stopping;
     }
     assert!(stops > 500, "only {stops} meetings ended a cluster");
@@ -291,6 +314,20 @@ fn second_restore_waits_until_each_node_that_it_saw_answers_without_its_data() {
 
     assert_eq!(inquire(&mut own, &mut [&mut empty("b")]), Ok(FirstStart::Run));
     assert!(own.order_for(ClusterId::new(2)).is_some());
+}
+
+#[test]
+fn restore_waits_for_a_listed_old_voter_unless_it_starts_in_the_place_of_another() {
+    let decide = |old_voters| {
+        let mut own = restored(2, "a");
+        lineage_of(&mut own).old_voters = addresses(old_voters);
+        inquire(&mut own, &mut [&mut empty("b")])
+    };
+
+    assert_eq!(decide("cde"), Err(Wait::OldVoter { address: "c:1".to_owned(), replaced: OLD }));
+    for old_voters in ["acd", "bcd", "xyz", ""] {
+        assert_eq!(decide(old_voters), Ok(FirstStart::Run));
+    }
 }
 
 #[test]

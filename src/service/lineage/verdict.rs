@@ -6,6 +6,7 @@
 //! - Equal addresses prove nothing, because a drill may use production's host names. Only an
 //!   explicit order binds without an answer to this node's own probes.
 //! - Without an order, no cluster stops for one with fewer voters.
+//! - A restored cluster gives way to the cluster that it replaces only on a later order.
 
 use core::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -59,9 +60,17 @@ impl<'a> Side<'a> {
         member.addresses.iter().any(|address| self.view.has_address(address))
     }
 
-    /// Returns the member that `order` was recovered from, if it still is one.
-    fn survivor_of(self, order: &Order) -> Option<&'a Member> {
-        self.view.membership.members().find(|member| Some(member.id) == order.survivor)
+    /// Returns the members whose place `order` may take: the survivor of a recovery, if it still is
+    /// a member. For a restore they are the voters, and the listed peers, which get their votes back.
+    fn replaced_by(self, order: &Order) -> impl Iterator<Item = &'a Member> {
+        let survivor = order.survivor;
+        self.view.membership.members().filter(move |member| match survivor {
+            Some(id) => id == member.id,
+            None => {
+                self.view.membership.voter_index(member.id).is_some()
+                    || self.peers().iter().any(|peer| has_address(member, peer))
+            }
+        })
     }
 
     /// Returns whether all its voters are at the addresses of members that `other` is missing.
@@ -105,6 +114,14 @@ pub(super) fn judge(
         return Verdict::Continue;
     }
 
+    match (own_order, their_order) {
+        (Some(order), None) if order.is_restore() => return Verdict::Continue,
+        (None, Some(order)) if order.is_restore() && meeting.is_claimed() => {
+            return Verdict::Refuse;
+        }
+        _ => {}
+    }
+
     let were_empty = [own, other].iter().all(|side| side.node.source() == Source::Empty);
     match own.view.voter_count().cmp(&other.view.voter_count()) {
         // A copy of this cluster does not replace it by outgrowing it.
@@ -138,15 +155,14 @@ impl Meeting<'_> {
             return true;
         }
 
-        own.survivor_of(order).is_some_and(|survivor| {
-            let is_running = own.node.is_connected_to(survivor.id)
-                || self.reached(own, |_| true).contains(&survivor.id);
-            // Behind a shared name, the survivor may have restarted with another address.
-            let in_its_place = self.reached(other, |address| {
-                has_address(survivor, address)
-                    || (self.have_same_peers() && self.listed.contains(address))
-            });
-            !is_running && !in_its_place.is_empty()
+        // Behind a shared name, nodes may have restarted with other addresses.
+        let is_at_peer = self.have_same_peers()
+            && !self.reached(other, |address| self.listed.contains(address)).is_empty();
+        own.replaced_by(order).any(|member| {
+            let is_running = own.node.is_connected_to(member.id)
+                || self.reached(own, |_| true).contains(&member.id);
+            let in_its_place = self.reached(other, |address| has_address(member, address));
+            !is_running && (is_at_peer || !in_its_place.is_empty())
         })
     }
 
@@ -158,11 +174,11 @@ impl Meeting<'_> {
             return true;
         }
 
-        other.survivor_of(order).is_some_and(|survivor| {
-            let is_listed = self.listed.iter().any(|peer| own.view.has_address(peer));
-            let is_in_its_place =
-                own.has_address_of(survivor) || (self.have_same_peers() && is_listed);
-            is_in_its_place && !self.reached(other, |_| true).contains(&survivor.id)
+        let is_at_peer =
+            self.have_same_peers() && self.listed.iter().any(|peer| own.view.has_address(peer));
+        other.replaced_by(order).any(|member| {
+            (is_at_peer || own.has_address_of(member))
+                && !self.reached(other, |_| true).contains(&member.id)
         })
     }
 

@@ -54,6 +54,10 @@ impl Order {
     pub(crate) fn explicit(cluster: ClusterId, addresses: Vec<String>) -> Self {
         Self { is_explicit: true, addresses, ..Self::restore(cluster) }
     }
+
+    pub(crate) fn is_restore(&self) -> bool {
+        self.survivor.is_none() && !self.is_explicit
+    }
 }
 
 /// A node that was seen with the data of another cluster.
@@ -81,6 +85,9 @@ pub(crate) struct Lineage {
     pub(crate) orders: Vec<Order>,
     /// Tells apart backups with equal origins, if the cluster was restored from one.
     pub(crate) contents: Option<String>,
+    /// The addresses of the voters when that backup was taken, if it has them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) old_voters: Vec<String>,
     /// The lowest round that gives a fencing token.
     pub(crate) round_floor: u64,
     /// What this node saw while it was empty or had not started.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::runtime::switch::{Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls::{
-    APPLICATION, BACKUPS, CENSUS, CONDITIONS, GOSSIP, LEADERS, REBUILD, REPAIR, ROUTING,
+    APPLICATION, BACKUPS, CENSUS, CONDITIONS, DAMAGE, GOSSIP, LEADERS, REBUILD, REPAIR, ROUTING,
 };
 use crate::service::server::Parts;
 use crate::service::{backups, gossip, routing};
@@ -80,6 +80,7 @@ pub(crate) async fn serve(parts: Arc<Parts>, switch: Switch) {
             (CONDITIONS, _) => {
                 switch.answer(&call, Ok(groups.answer_conditions(&call.request.body)));
             }
+            (DAMAGE, _) => switch.answer(&call, Ok(groups.answer_damage())),
             (REBUILD, _) => {
                 handlers.spawn(Arc::clone(groups).answer_rebuild(call));
             }

@@ -178,6 +178,40 @@ fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() 
 }
 
 #[test]
+fn lost_majority_stops_for_a_restore_on_one_old_machine_and_new_ones() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        let backup = export(&site, &old[0]).await;
+        stop(&old).await;
+        restore(&site, 0, &backup);
+        let new = join_all([0, 3, 4].map(|node| start_ready(site.listing(node, &[0, 3, 4])))).await;
+        assert_eq!(say(&new[0], "later").await, 1);
+
+        let returned = join_all((1..=2).map(|node| site.open(node))).await;
+        join_all(returned.iter().map(loses_conflict)).await;
+        assert_eq!(say(&new[1], "later").await, 2);
+    });
+}
+
+#[test]
+fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        let backup = export(&site, &old[0]).await;
+        stop(&old).await;
+        service::restore(&backup, &site.dir(3), &site.addresses[3]).unwrap();
+
+        let new = join_all([3, 4].map(|node| start(site.listing(node, &[2, 3, 4])))).await;
+        waits_because(&new[0], "was a voter of cluster").await;
+        follow_advice(&new[0]).await;
+        assert_eq!(count(&new[0], "first").await, 1);
+        loses_conflict(&site.open(2).await).await;
+    });
+}
+
+#[test]
 fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
     simulate(async {
         let site = Site::new().await;

@@ -48,6 +48,10 @@ pub(super) fn check_copies(site: &Site) {
 
 fn check_leaders(site: &Site) {
     let since = site.now().saturating_sub(CONTACT_TIME);
+    if site.has_begun(Action::Restore) && site.calm_since() < since {
+        site.check(site.lineage.borrow().check_replacements(&site.nodes, since));
+    }
+
     let has_led = |node: &&Node| {
         node.seen()
             .and_then(|seen| seen.leads_since)

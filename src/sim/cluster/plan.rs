@@ -5,11 +5,12 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 
 use super::Options;
-use super::app::{Kind, Layout};
+use super::app::{Kind, Layout, StateSize};
 use crate::sim::Rng;
 
 /// The highest id of a group that the operator creates.
@@ -115,6 +116,14 @@ pub enum Action {
     InterruptCopy,
     /// Damages pages of a replica's tables, and may cut the power during their repair.
     DamageState,
+    /// Restores a backup on new machines and some old ones. The lost nodes then return.
+    RestoreElsewhere,
+    /// Recovers from survivors, one of which has damage in an on-disk state.
+    RecoverDamaged,
+    /// Takes backups through a node whose replicas lag.
+    BackupBehind,
+    /// Loses a voter while another needs a copy, for which the disks may be too full.
+    FailBesideLaggard,
 }
 
 impl Action {
@@ -124,13 +133,33 @@ impl Action {
     }
 
     pub(crate) fn is_fault(self) -> bool {
-        self >= Self::PowerLoss
+        self.base() >= Self::PowerLoss
+    }
+
+    /// Returns the kinds that are another kind under other circumstances.
+    pub const fn variants() -> [Self; 4] {
+        [Self::RestoreElsewhere, Self::RecoverDamaged, Self::BackupBehind, Self::FailBesideLaggard]
+    }
+
+    /// Returns the kind whose place a variant takes in a plan, or else this one.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds are no variant")]
+    pub(crate) fn base(self) -> Self {
+        match self {
+            Self::RestoreElsewhere => Self::Restore,
+            Self::RecoverDamaged => Self::Recover,
+            Self::BackupBehind => Self::Backup,
+            Self::FailBesideLaggard => Self::Down,
+            other => other,
+        }
     }
 
     /// Returns whether it runs alone, on a healthy cluster. A copied directory is promised to be
     /// detected only while the other nodes answer (protocol.md §11).
     pub(crate) fn is_exclusive(self) -> bool {
-        matches!(self, Self::CloneDirectory | Self::OldCopy | Self::Settle)
+        matches!(
+            self,
+            Self::CloneDirectory | Self::OldCopy | Self::Settle | Self::FailBesideLaggard
+        )
     }
 
     /// Returns whether it can destroy a quorum or begin a second cluster.
@@ -161,6 +190,10 @@ impl Action {
         match self {
             // Only `draw_table_kinds` draws these.
             Self::InterruptCopy | Self::DamageState => 0,
+            Self::RestoreElsewhere
+            | Self::RecoverDamaged
+            | Self::BackupBehind
+            | Self::FailBesideLaggard => self.base().weight(),
             Self::Promote
             | Self::Upgrade
             | Self::RollBack
@@ -210,7 +243,7 @@ impl Action {
     }
 
     fn applies_to(self, setup: &Setup) -> bool {
-        let Layout { main, created } = setup.layout;
+        let Layout { main, created, .. } = setup.layout;
         let needs_groups = matches!(
             self,
             Self::CreateGroup
@@ -220,9 +253,12 @@ impl Action {
                 | Self::RecoverGroups
         );
 
+        let needs_disk =
+            matches!(self, Self::DeleteState | Self::RecoverDamaged | Self::FailBesideLaggard);
+
         (!needs_groups || created.is_some())
             && (self != Self::Export || created.is_none())
-            && (self != Self::DeleteState || [main, created].contains(&Some(Kind::OnDisk)))
+            && (!needs_disk || [main, created].contains(&Some(Kind::OnDisk)))
             && (self != Self::StaleNames || setup.naming == Naming::HostNames)
     }
 }
@@ -266,7 +302,7 @@ impl Setup {
     fn draw(rng: &mut Rng, has_state_on_disk: bool) -> Self {
         let mut kind =
             || if rng.chance(300) && has_state_on_disk { Kind::OnDisk } else { Kind::InMemory };
-        let both = Layout { main: Some(kind()), created: Some(kind()) };
+        let both = Layout { main: Some(kind()), created: Some(kind()), size: StateSize::Small };
         let only_main = Layout { created: None, ..both };
         let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5]);
         let joiners = (5 - nodes).min(*rng.pick(&[0, 0, 0, 1, 2]));
@@ -301,9 +337,9 @@ impl Setup {
 
     /// Puts every group on disk, with a short log.
     fn with_tables(self) -> Self {
-        let Layout { main, created } = self.layout;
+        let Layout { main, created, size } = self.layout;
         let on_disk = Some(Kind::OnDisk);
-        let layout = Layout { main: main.and(on_disk), created: created.and(on_disk) };
+        let layout = Layout { main: main.and(on_disk), created: created.and(on_disk), size };
         Self { layout, snapshot_slots: self.snapshot_slots.min(16), ..self }
     }
 }
@@ -334,7 +370,8 @@ pub(crate) struct Step {
 /// Draws the kinds of a seed's steps: usually a few tasks and faults, and sometimes many.
 fn draw_kinds(rng: &mut Rng, setup: &Setup, options: &Options) -> Vec<Action> {
     let allowed = options.actions.iter().filter(|action| action.applies_to(setup));
-    let weighted = allowed.flat_map(|action| vec![*action; action.weight()]);
+    let bases: BTreeSet<_> = allowed.map(|action| action.base()).collect();
+    let weighted = bases.into_iter().flat_map(|action| vec![action; action.weight()]);
     let (faults, tasks): (Vec<_>, Vec<_>) = weighted.partition(|action| action.is_fault());
     let (task_count, fault_count) = *rng.pick(&[(2, 0), (2, 1), (2, 2), (3, 1), (4, 2), (20, 12)]);
 
@@ -371,10 +408,34 @@ fn draw_hazards(rng: &mut Rng, setup: &Setup) -> [Option<Hazard>; 3] {
     core::array::from_fn(|_| *rng.pick(&choices))
 }
 
+/// Draws the circumstances that variants add. With its own generator, a run without variants is the
+/// same as if there were none.
+fn draw_variants(mut rng: Rng, setup: &mut Setup, steps: &mut [Step], options: &Options) {
+    let mut variants = Action::variants().to_vec();
+    variants.retain(|variant| options.actions.contains(variant) && variant.applies_to(setup));
+    if variants.contains(&Action::FailBesideLaggard) {
+        setup.layout.size =
+            *rng.pick(&[StateSize::Small, StateSize::Large, StateSize::LargeWithHoldings]);
+    }
+
+    for step in steps {
+        // Any outage of a machine can become one beside a replica that lags.
+        let is_outage = matches!(step.action, Action::Kill | Action::PowerLoss);
+        let base = if is_outage && rng.chance(500) { Action::Down } else { step.action };
+        let is_varied = rng.chance(500) || !options.actions.contains(&step.action);
+        if let Some(&variant) = variants.iter().find(|variant| variant.base() == base && is_varied)
+        {
+            step.action = variant;
+            step.hazard = step.hazard.filter(|_| !variant.is_exclusive());
+            step.begins_healthy |= variant.is_exclusive();
+        }
+    }
+}
+
 pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let setup = Setup::draw(&mut rng, options.has_state_on_disk);
-    let setup = if has_tables { setup.with_tables() } else { setup };
+    let mut setup = if has_tables { setup.with_tables() } else { setup };
     let mut kinds = draw_kinds(&mut rng, &setup, options);
     if has_tables {
         kinds.extend(draw_table_kinds(&mut rng, options));
@@ -400,6 +461,10 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
         }
     };
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
+    draw_variants(rng.fork(), &mut setup, &mut steps, options);
+    if has_tables {
+        setup.layout.size = StateSize::Small;
+    }
     steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
     (setup, steps)
 }

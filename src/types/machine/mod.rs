@@ -304,6 +304,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Describes the data that this replica need not fetch again, in at most 64 KiB. It may come from
     /// an older state or from an interrupted copy. The default, no bytes, asks for everything.
     ///
+    /// A replica that lists holdings should keep all data that the new state still has. It may then
+    /// take a copy in place while it is itself needed for the quorum.
+    ///
     /// The peer may run another release of your program, so begin with a version. No batch is
     /// applied between this call and the [`StateMachine::restore_in_place`] that gets the answer.
     async fn holdings(&self) -> Bytes {

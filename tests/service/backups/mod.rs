@@ -5,5 +5,6 @@ mod exports;
 mod faults;
 mod history;
 mod https;
+mod locked;
 mod restores;
 mod schedule;

@@ -10,3 +10,4 @@ mod releases;
 mod replays;
 mod simulation;
 mod storage;
+mod survivors;

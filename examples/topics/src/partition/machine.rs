@@ -340,7 +340,8 @@ impl StateMachine for Partition {
     }
 
     async fn holdings(&self) -> Bytes {
-        Holdings::of(&self.view.log).as_ref().map(manifest::encode).unwrap_or_default().into()
+        // Even an empty list tells the peer that a copy deletes only expired records.
+        manifest::encode(&Holdings::of(&self.view.log).unwrap_or_default()).into()
     }
 
     async fn snapshot_for(&self, holdings: Bytes) -> Result<SnapshotStream, SnapshotError> {

@@ -67,7 +67,13 @@ impl Manifest {
             log.directory.sync()?;
         }
 
-        log.directory.change(|| self.replace(&log.directory))
+        log.directory.change(|| {
+            self.replace(&log.directory)?;
+
+            let files = log.segments().map(|segment| (&*segment.file.path, segment.file_bytes()));
+            log.directory.path.record_checksums(files);
+            Ok(())
+        })
     }
 
     fn replace(&self, directory: &Directory) -> io::Result<()> {

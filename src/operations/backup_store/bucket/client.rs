@@ -4,9 +4,13 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use object_store::RetryConfig;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::{ClientOptions, RetryConfig};
 use reqwest::Url;
+use reqwest::header::HeaderMap;
 
 use super::errors::describe;
 use super::http::Http;
@@ -19,6 +23,20 @@ pub(super) struct Client {
     pub(super) s3: AmazonS3,
     pub(super) http: Http,
     pub(super) region: String,
+    builder: AmazonS3Builder,
+}
+
+impl Client {
+    /// Returns a client that signs and sends the checksum of `body`, without which a bucket with
+    /// Object Lock refuses it. Every service knows `Content-MD5`, unlike the newer headers.
+    pub(super) fn for_body(&self, body: &[u8]) -> io::Result<AmazonS3> {
+        let checksum = BASE64_STANDARD.encode(Md5::digest(body));
+        let mut headers = HeaderMap::new();
+        headers.insert("content-md5", checksum.parse().expect("Base64 fits into a header"));
+
+        let options = ClientOptions::new().with_default_headers(headers);
+        self.builder.clone().with_client_options(options).build().map_err(describe)
+    }
 }
 
 /// Builds a client at its first use, and again when the key or the certificates may have changed.
@@ -55,9 +73,18 @@ impl ClientCache {
 
         let endpoint = options.endpoint.as_deref().map(parse_endpoint).transpose()?;
         let is_https = endpoint.as_ref().is_none_or(|url| url.scheme() == "https");
-        let builder = endpoint.into_iter().fold(builder, AmazonS3Builder::with_endpoint);
+        if let Some(mut endpoint) = endpoint {
+            if options.virtual_hosted {
+                add_bucket_to_host(&mut endpoint, bucket)?;
+            }
+            // This key wins over both of the environment's variables.
+            let text = endpoint.as_str().trim_end_matches('/');
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, text);
+        }
+
         let builder = with_encryption(builder, options)?
             .with_bucket_name(bucket)
+            .with_virtual_hosted_style_request(options.virtual_hosted)
             // Some services lack the call.
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
@@ -93,8 +120,9 @@ impl ClientCache {
         };
 
         let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
-        let s3 = builder.with_http_connector(http.clone()).build().map_err(describe)?;
-        Ok(Client { s3, http, region: region.unwrap_or_else(|| "us-east-1".to_owned()) })
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        let builder = builder.with_http_connector(http.clone());
+        Ok(Client { s3: builder.clone().build().map_err(describe)?, http, region, builder })
     }
 }
 
@@ -116,6 +144,14 @@ fn parse_endpoint(endpoint: &str) -> Result<Url, &'static str> {
     url.ok_or("backup.endpoint must be https://HOST:PORT or http://HOST:PORT")
 }
 
+fn add_bucket_to_host(endpoint: &mut Url, bucket: &str) -> Result<(), &'static str> {
+    const NEEDS_NAME: &str = "backup.virtual_hosted needs a host name in backup.endpoint";
+    let domain = endpoint.domain().ok_or(NEEDS_NAME)?;
+    let prefix = format!("{bucket}.");
+    let host = format!("{prefix}{}", domain.strip_prefix(&prefix).unwrap_or(domain));
+    endpoint.set_host(Some(&host)).map_err(|_| NEEDS_NAME)
+}
+
 fn with_encryption(
     builder: AmazonS3Builder,
     options: &BackupOptions,
@@ -128,5 +164,33 @@ fn with_encryption(
             Ok(builder.with_config(key, kind))
         }
         _ => Err("backup.encryption must be AES256 or aws:kms, and only aws:kms takes a key"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+    use super::*;
+
+    #[test]
+    fn endpoint_names_the_bucket_once_and_wins_over_the_environment() {
+        let endpoint_of = |endpoint: &str, virtual_hosted| {
+            let options = BackupOptions {
+                endpoint: Some(endpoint.to_owned()),
+                virtual_hosted,
+                instance_credentials: true,
+                ..BackupOptions::default()
+            };
+            let cache = ClientCache::new("shop", &options)?;
+            Ok(cache.builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint).unwrap())
+        };
+
+        assert_eq!(endpoint_of("https://s3.test/", false), Ok("https://s3.test".to_owned()));
+        for endpoint in ["https://s3.test:9", "https://shop.s3.test:9"] {
+            assert_eq!(endpoint_of(endpoint, true), Ok("https://shop.s3.test:9".to_owned()));
+        }
+        let refused: Result<String, &str> = endpoint_of("http://127.0.0.1:9", true);
+        assert!(refused.unwrap_err().contains("needs a host name"));
     }
 }

@@ -8,6 +8,7 @@ use reqwest::StatusCode;
 use rustls::CertificateError;
 
 use super::trust::is_untrusted;
+use crate::operations::backup_store::error::LOCKED;
 
 /// The most characters of an error, which may quote the server.
 const TEXT_CHARS_MAX: usize = 400;
@@ -25,6 +26,7 @@ impl Cause {
     pub(super) fn of_reply(status: StatusCode, body: &str) -> Self {
         let code = element(body, "<Code>").unwrap_or_default();
         let kind = match status.as_u16() {
+            400 | 403 | 409 if is_lock(body) => LOCKED,
             401 | 403 => ErrorKind::PermissionDenied,
             404 => ErrorKind::NotFound,
             501 => ErrorKind::Unsupported,
@@ -71,6 +73,17 @@ impl Cause {
         let reason = if is_timeout { "no answer".to_owned() } else { innermost(error) };
         Self { kind: ErrorKind::ConnectionAborted, text: format!("{reason} at {server}") }
     }
+}
+
+/// Returns whether a refusal says that the object is protected for a time. No code is common to all
+/// services.
+fn is_lock(body: &str) -> bool {
+    let text = code_and_message(body).unwrap_or_default().to_lowercase().replace(' ', "");
+    // A missing permission is reported with the names of the bucket and the user.
+    !text.contains("notauthorized")
+        && ["objectlock", "wormprotected", "retention", "legalhold", "immutable"]
+            .iter()
+            .any(|phrase| text.contains(phrase))
 }
 
 impl From<Cause> for HttpError {

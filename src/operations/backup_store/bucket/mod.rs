@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
+use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _};
@@ -51,6 +52,11 @@ impl Bucket {
     async fn client(&self) -> io::Result<Arc<Client>> {
         let clients = Arc::clone(&self.clients);
         offload(move || clients.lock().unwrap_or_else(PoisonError::into_inner).current()).await
+    }
+
+    async fn client_for(&self, body: Bytes) -> io::Result<AmazonS3> {
+        let client = self.client().await?;
+        offload(move || client.for_body(&body)).await
     }
 
     fn path(&self, key: &str) -> io::Result<Path> {
@@ -100,8 +106,8 @@ impl Backend for Bucket {
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> io::Result<()> {
-        let client = self.client().await?;
-        client.s3.put(&self.path(key)?, bytes.into()).await.map(drop).map_err(describe)
+        let s3 = self.client_for(bytes.clone()).await?;
+        s3.put(&self.path(key)?, bytes.into()).await.map(drop).map_err(describe)
     }
 
     async fn delete(&self, key: &str) -> io::Result<()> {
@@ -118,9 +124,9 @@ impl Backend for Bucket {
             return Err(io::Error::other(format!("the file exceeds {limit} bytes")));
         }
 
-        let client = self.client().await?;
+        let s3 = self.client_for(part.bytes.clone()).await?;
         let path = self.path(key)?;
-        let stored = client.s3.put_part(&path, &id.to_owned(), part.index, part.bytes.into()).await;
+        let stored = s3.put_part(&path, &id.to_owned(), part.index, part.bytes.into()).await;
         Ok(stored.map_err(describe)?.content_id)
     }
 

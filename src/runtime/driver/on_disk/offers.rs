@@ -7,15 +7,27 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use crate::base::problem::Problem;
 use crate::runtime::driver::Driver;
 use crate::runtime::driver::upgrade::STREAMS;
+use crate::runtime::shared::COPY_NEEDS_QUORUM;
 use crate::runtime::snapshot::frame::{CopyRequest, SnapshotFrame};
 use crate::runtime::snapshot::receive::COPY_SILENCES;
 
-const NEEDS_QUORUM: &str = "copy_needs_quorum";
 /// A report counts for this many request timeouts, and the members get as long to send one.
 pub(super) const REPORT_TIMEOUTS: u32 = 3;
 
-/// The peers that wait for an intact quorum, with the times of their first and last requests.
-pub(super) type Unconfirmed = BTreeMap<ReplicaId, (Time, Time)>;
+/// The peers that wait for an intact quorum.
+pub(super) type Unconfirmed = BTreeMap<ReplicaId, Waiting>;
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    since: Time,
+    asked_at: Time,
+    /// The slot of the state that it would discard.
+    #[cfg_attr(
+        not(all(unix, feature = "ctl")),
+        expect(dead_code, reason = "only an operator's order reads it")
+    )]
+    discards: Slot,
+}
 
 impl Driver {
     pub(in crate::runtime::driver) fn answer_copy_request(
@@ -41,9 +53,12 @@ impl Driver {
         }
 
         let slot = offer.as_ref().map_or(self.intake.reported, |meta| meta.slot);
-        if Slot::ZERO < discards && discards < slot && !self.are_others_intact(from, discards, now)
+        let keeps_holdings = !holdings.is_empty();
+        if Slot::ZERO < discards
+            && discards < slot
+            && !self.may_discard(from, discards, keeps_holdings, now)
         {
-            return if self.await_quorum(from, now) { preparing } else { staged(self) };
+            return if self.await_quorum(from, discards, now) { preparing } else { staged(self) };
         }
 
         self.forget_unconfirmed(|peer, _| peer == from);
@@ -53,10 +68,20 @@ impl Driver {
         offer.map_or(preparing, SnapshotFrame::OfferCopy)
     }
 
-    /// Returns whether a quorum without `receiver` has complete states above `discards`, and asks
-    /// for new reports. Rule N15.
-    fn are_others_intact(&mut self, receiver: ReplicaId, discards: Slot, now: Time) -> bool {
+    /// Returns whether `receiver` may discard its state of the slot `discards`, and asks the other
+    /// members for new reports. Rule N15.
+    fn may_discard(
+        &mut self,
+        receiver: ReplicaId,
+        discards: Slot,
+        keeps_holdings: bool,
+        now: Time,
+    ) -> bool {
         let is_own_intact = self.shared.is_intact() && self.intake.reported > discards;
+        if is_own_intact && self.snapshots.views.allowed.get(&receiver) == Some(&discards) {
+            return true;
+        }
+
         let mut intact = Vec::from_iter(is_own_intact.then_some(self.id));
         let peers: Vec<_> = self.replica.peer_prefixes().collect();
         for (peer, prefix) in peers.into_iter().filter(|(peer, _)| *peer != receiver) {
@@ -70,6 +95,12 @@ impl Driver {
             intact.extend((reached > Some(discards)).then_some(peer));
         }
 
+        let has_doubts =
+            self.snapshots.views.doubts_other_than(receiver, self.replica.membership());
+        if is_own_intact && keeps_holdings && !has_doubts {
+            intact.push(receiver);
+        }
+
         self.replica.memberships().iter().all(|(_, membership)| {
             let voters = membership.voters_where(|id| intact.contains(&id));
             let quorums = membership.quorums();
@@ -78,24 +109,38 @@ impl Driver {
     }
 
     /// Returns whether the missing reports may still be on their way. If not, says so in health.
-    fn await_quorum(&mut self, peer: ReplicaId, now: Time) -> bool {
+    fn await_quorum(&mut self, peer: ReplicaId, discards: Slot, now: Time) -> bool {
         let views = &mut self.snapshots.views;
-        let (first, last) = views.unconfirmed.entry(peer).or_insert((now, now));
-        *last = now;
-        if now.since(*first) < views.timeout * REPORT_TIMEOUTS {
+        let since = views.unconfirmed.get(&peer).map_or(now, |waiting| waiting.since);
+        views.unconfirmed.insert(peer, Waiting { since, asked_at: now, discards });
+        if now.since(since) < views.timeout * REPORT_TIMEOUTS {
             return true;
         }
 
+        let state_bytes = self.snapshots.on_disk.as_ref().map_or(0, |on_disk| on_disk.state_bytes);
+        let mebibytes = state_bytes.div_ceil(1 << 20);
         self.shared.problems.report(Problem::warning(
-            NEEDS_QUORUM,
+            COPY_NEEDS_QUORUM,
             format!(
-                "{peer} must keep its old state, because the other intact replicas are no quorum, \
-                 so it needs space for a staged image"
+                "{peer} keeps its old state, because the other intact replicas are no quorum. Its \
+                 copy therefore needs about {mebibytes} MiB free here, and {} MiB there",
+                2 * mebibytes
             ),
-            "start the other replicas, or enlarge the volumes; if those replicas are lost, see \
-             `paxosctl recover-groups` or `paxosctl recover`",
+            "start the other replicas, or enlarge the volumes. To let it overwrite its old state \
+             instead, run `paxosctl allow-copy DIR` on this node, which then holds the only \
+             running copy until the transfer ends",
         ));
         false
+    }
+
+    /// Lets the waiting peers discard the states that they have now.
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(in crate::runtime::driver) fn allow_copies(&mut self) {
+        let views = &mut self.snapshots.views;
+        for (peer, waiting) in &views.unconfirmed {
+            tracing::warn!("an operator has allowed {peer} to overwrite its state");
+            views.allowed.insert(*peer, waiting.discards);
+        }
     }
 
     pub(super) fn expire_unconfirmed(&mut self, now: Time) {
@@ -109,9 +154,9 @@ impl Driver {
             return;
         }
 
-        unconfirmed.retain(|peer, (_, last)| !is_over(*peer, *last));
+        unconfirmed.retain(|peer, waiting| !is_over(*peer, waiting.asked_at));
         if unconfirmed.is_empty() {
-            self.shared.problems.clear(NEEDS_QUORUM);
+            self.shared.problems.clear(COPY_NEEDS_QUORUM);
         }
     }
 }

@@ -5,13 +5,14 @@
 
 use core::task::{Poll, Waker};
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Wake;
 
 use bytes::Bytes;
-use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
@@ -41,6 +42,10 @@ pub(in crate::runtime::driver) struct Views {
     /// The interval within which a peer repeats a request.
     pub(super) timeout: Duration,
     pub(super) unconfirmed: Unconfirmed,
+    /// The slot of each peer's state that an operator has given up.
+    pub(super) allowed: BTreeMap<ReplicaId, Slot>,
+    /// The peers whose last report, however old, showed no state.
+    stateless: BTreeSet<ReplicaId>,
     by_id: BTreeMap<u64, Entry>,
     last_id: u64,
     /// After a failure, peers are sent to other replicas for a while.
@@ -150,6 +155,8 @@ impl Views {
             is_enabled,
             timeout,
             unconfirmed: Unconfirmed::new(),
+            allowed: BTreeMap::new(),
+            stateless: BTreeSet::new(),
             by_id: BTreeMap::new(),
             last_id: 0,
             retry: Retry::new(timeout * 4),
@@ -164,6 +171,21 @@ impl Views {
 
     pub(in crate::runtime::driver) fn wake_at(&self) -> Option<Time> {
         self.measure_at.filter(|_| !self.by_id.is_empty())
+    }
+
+    pub(in crate::runtime::driver) fn note_report(&mut self, peer: ReplicaId, is_stateless: bool) {
+        if is_stateless {
+            self.stateless.insert(peer);
+        } else {
+            self.stateless.remove(&peer);
+        }
+    }
+
+    /// Returns whether a voter other than `receiver` has no state, or is about to replace it.
+    pub(super) fn doubts_other_than(&self, receiver: ReplicaId, membership: &Membership) -> bool {
+        let readers = self.by_id.values().filter_map(|entry| Some(entry.peer()?.0));
+        let mut doubted = readers.chain(self.stateless.iter().copied());
+        doubted.any(|peer| peer != receiver && membership.voter_index(peer).is_some())
     }
 
     fn ids_where(&self, is_chosen: impl Fn(&Entry) -> bool) -> Vec<u64> {

@@ -20,7 +20,7 @@ use paxos_core::pacing::Backoff;
 use paxos_storage::scrub::Scrubber;
 
 pub(super) use self::meters::DamageMeters;
-pub(super) use self::parts::STATE_REPAIR;
+pub(super) use self::parts::{STATE_REPAIR, is_beyond_repair};
 use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::Groups;

@@ -13,12 +13,21 @@ use super::meters::Place;
 use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
 use crate::base::problem::Problem;
 use crate::low_level::node::control;
+use crate::runtime::shared::Shared;
 use crate::runtime::switch::CallError;
 use crate::service::groups::moves::leads;
 use crate::types::machine::files::{DamagedPart, RepairStep};
 
 /// The problem of a replica with damaged parts.
 pub(crate) const STATE_REPAIR: &str = "state_repair";
+
+const NO_SOURCE: &str = "and no running replica has an intact copy";
+
+/// Returns whether every peer has been asked for a damaged part, and none has it.
+pub(crate) fn is_beyond_repair(node: &Shared) -> bool {
+    let has_no_source = |problem: &Problem| problem.cause.ends_with(NO_SOURCE);
+    node.has_damaged_parts.load(Ordering::Relaxed) && node.problems.list().iter().any(has_no_source)
+}
 
 /// Why a part cannot be repaired now.
 enum Obstacle {
@@ -50,7 +59,7 @@ fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
         ),
         Some(Obstacle::NoSource) => Problem::unready(
             STATE_REPAIR,
-            format!("{cause}, and no running replica has an intact copy"),
+            format!("{cause}, {NO_SOURCE}"),
             "start the other replicas, delete that data through the service, or restore a backup",
         ),
     }

@@ -36,6 +36,7 @@ impl Drop for Block {
 pub(super) struct Shape {
     pub(super) block_bytes: usize,
     pub(super) streams: bool,
+    pub(super) has_holdings: bool,
 }
 
 pub(super) struct Ring {
@@ -152,7 +153,7 @@ impl StateMachine for Ring {
     }
 
     async fn holdings(&self) -> Bytes {
-        (0..u8::MAX).filter(|number| self.has(*number)).collect()
+        (0..u8::MAX).filter(|number| self.shape.has_holdings && self.has(*number)).collect()
     }
 
     async fn snapshot_for(&self, holdings: Bytes) -> Result<SnapshotStream, SnapshotError> {

@@ -47,7 +47,7 @@ fn simulate(block_bytes: usize, percent: u64, test: impl AsyncFnOnce(&mut Site))
     settings.wal.segment_bytes = 64 << 10;
     settings.node.snapshot_receive_bytes_per_second = state_bytes / 2;
 
-    let shape = Shape { block_bytes, streams: true };
+    let shape = Shape { block_bytes, streams: true, has_holdings: true };
     let mut site = Site { machines, settings, shape, nodes: [None, None, None], written: 0 };
     let script = Box::pin(async {
         site.start_all().await;
@@ -262,22 +262,59 @@ fn n14_copy_survives_a_power_loss_at_each_step() {
     });
 }
 
-/// **N15** A replica discards a complete state only if, in each membership of the sender, a quorum of
-/// the other voters has just reported complete states of higher slots.
+/// Leaves the first node and the last, which is behind, and waits until the last cannot get a copy.
+async fn wait_for_quorum(site: &mut Site) {
+    site.shape.has_holdings = false;
+    site.leave_behind(3).await;
+    site.machines[1].cut_power();
+    site.start(2).await;
+    until("a warning", || site.has_problem(0, "copy_needs_quorum")).await;
+    sleep(TICK * 500).await;
+    assert_eq!(site.received_blocks(), 0);
+    assert!(!site.has_problem(2, "state_incomplete"));
+}
+
+/// **N15** A replica discards a complete state only on an operator's order, or if, in each membership
+/// of the sender, a quorum of the other voters has just reported complete states of higher slots. One
+/// that keeps its holdings counts toward that quorum, unless another voter last reported no state.
 #[test]
 fn n15_old_state_is_kept_until_a_quorum_of_others_is_intact() {
     simulate(LARGE, 70, async |site| {
-        site.leave_behind(3).await;
-        site.machines[1].cut_power();
-        site.start(2).await;
-        until("a warning", || site.has_problem(0, "copy_needs_quorum")).await;
-        sleep(TICK * 500).await;
-        assert_eq!(site.received_blocks(), 0);
-        assert!(!site.has_problem(2, "state_incomplete"));
+        wait_for_quorum(site).await;
 
         site.start(1).await;
         site.check(2).await;
         until("its end", || !site.has_problem(0, "copy_needs_quorum")).await;
+    });
+}
+
+#[test]
+fn printed_order_lets_a_replica_that_is_needed_overwrite_its_state() {
+    simulate(LARGE, 70, async |site| {
+        wait_for_quorum(site).await;
+        let health = site.look(0, |node| format!("{:?}", node.probes().report()));
+        assert!(health.contains("MiB there") && health.contains("allow-copy"), "{health}");
+
+        let allow = async |node: &Service<Ring>| {
+            node.probes().0.handler().unwrap().answer(Request::AllowCopy).await
+        };
+        assert!(matches!(site.on(2, allow).await, Answer::Error(_)));
+        assert!(matches!(site.on(0, allow).await, Answer::CopiesAllowed(_)));
+        site.check(2).await;
+        site.write(1).await;
+    });
+}
+
+#[test]
+fn replica_that_is_needed_for_the_quorum_fetches_only_what_it_lacks() {
+    simulate(LARGE, 70, async |site| {
+        site.leave_behind(3).await;
+        site.machines[1].cut_power();
+        site.start(2).await;
+
+        site.check(2).await;
+        assert_eq!(site.received_blocks(), 3);
+        site.write(1).await;
     });
 }
 
@@ -346,6 +383,7 @@ fn copy_stops_before_it_fills_the_receivers_disk() {
 #[test]
 fn staged_image_restores_the_quorum_if_there_is_room() {
     simulate(SMALL, 1, async |site| {
+        site.shape.has_holdings = false;
         site.leave_behind(3).await;
         site.machines[1].cut_power();
         site.start(2).await;

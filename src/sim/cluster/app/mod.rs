@@ -62,6 +62,18 @@ impl Kind {
 pub(crate) struct Layout {
     pub(crate) main: Option<Kind>,
     pub(crate) created: Option<Kind>,
+    pub(crate) size: StateSize,
+}
+
+/// The size that a large state claims to have, so that a seed need not write that much.
+pub(crate) const LARGE_STATE_BYTES: u64 = 9 << 20;
+
+/// How an app's state on disk presents itself. A large one streams its copies.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum StateSize {
+    Small,
+    Large,
+    LargeWithHoldings,
 }
 
 impl Layout {
@@ -144,7 +156,7 @@ impl<A: App> Program for AppProgram<A> {
                 .app(kind.name(), move |_| Tracked::new(make()))
                 .queries::<Tracked<A>, Look>(),
             Some(kind @ Kind::OnDisk) => Kinds::new()
-                .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make()))
+                .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make(), layout.size))
                 .machine_queries::<OnDisk<A>>(),
         };
         if layout.main.is_none() {
@@ -162,7 +174,8 @@ impl<A: App> Program for AppProgram<A> {
                 Ok(node.host())
             }
             Some(Kind::OnDisk) => {
-                let node = opener.on_disk(move |dir| OnDisk::open(dir, make())).await?;
+                let node =
+                    opener.on_disk(move |dir| OnDisk::open(dir, make(), layout.size)).await?;
                 node.serve_clients();
                 Ok(node.host())
             }

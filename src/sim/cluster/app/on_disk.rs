@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use paxos_core::ids::{LogClock, Slot};
@@ -10,6 +11,7 @@ use paxos_env::fs;
 use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::tracked::{Look, Sample, Tracked, Write};
+use super::{LARGE_STATE_BYTES, StateSize};
 use crate::app::{App, Context, Query as _, image};
 use crate::service::StateDir;
 use crate::sim::digest_of;
@@ -27,16 +29,18 @@ pub(super) struct OnDisk<A> {
     applied: Slot,
     clock: LogClock,
     level: u32,
+    size: StateSize,
 }
 
 impl<A: App> OnDisk<A> {
-    pub(super) fn open(dir: &StateDir, initial: A) -> io::Result<Self> {
+    pub(super) fn open(dir: &StateDir, initial: A, size: StateSize) -> io::Result<Self> {
         let mut machine = Self {
             dir: dir.clone(),
             state: Tracked::new(initial),
             applied: Slot::ZERO,
             clock: LogClock::default(),
             level: 0,
+            size,
         };
         let bytes = match fs::read(dir.join(STATE_FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(machine),
@@ -123,6 +127,18 @@ impl<A: App> StateMachine for OnDisk<A> {
     fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
         self.applied = self.applied.max(slot);
         Some(ready(self.store()).boxed())
+    }
+
+    fn state_bytes(&self) -> u64 {
+        if self.size == StateSize::Small { 0 } else { LARGE_STATE_BYTES }
+    }
+
+    fn streams_copies(&self) -> bool {
+        self.size != StateSize::Small
+    }
+
+    async fn holdings(&self) -> Bytes {
+        if self.size == StateSize::LargeWithHoldings { "some".into() } else { Bytes::new() }
     }
 
     fn digest(&self) -> Option<StateDigest> {

@@ -15,6 +15,7 @@ use paxos_storage::sim::SimFs;
 use super::history::{Heads, History};
 use super::recorder::Entry;
 use crate::operations::backup::recover::missing;
+use crate::operations::backup::state_damage::StateDamage;
 use crate::operations::backup::state_files::StoredState;
 use crate::sim::cluster::app::{MAIN, STATE_FILES};
 use crate::sim::cluster::outcome::{Broken, Check};
@@ -63,7 +64,12 @@ pub(crate) fn format_of(disk: &SimFs, log: &str) -> Option<Format> {
     on_copy(disk, || Wal::format_of(log).ok())
 }
 
-pub(crate) fn holdings_of_log(disk: &SimFs, log: &Path) -> Vec<Holding> {
+/// Reads a log as a recovery does, which also verifies the on-disk states.
+pub(crate) fn holdings_of_survivor(disk: &SimFs, log: &Path) -> Vec<Holding> {
+    holdings_of_log(disk, log, |state| StateDamage::of(state).whole.is_none())
+}
+
+fn holdings_of_log(disk: &SimFs, log: &Path, verify: fn(&StoredState) -> bool) -> Vec<Holding> {
     let read = |inspection: &mut Inspection, group| {
         inspection.turn_to(group);
         let recovered = inspection.recovered().ok()?;
@@ -80,7 +86,7 @@ pub(crate) fn holdings_of_log(disk: &SimFs, log: &Path) -> Vec<Holding> {
             group,
             committed: known_prefix(&recovered),
             votes: salvage(&recovered).into_iter().map(|kept| (kept.slot, kept.value)).collect(),
-            is_intact: state.check().is_ok() && missing(&recovered).is_empty(),
+            is_intact: state.check().is_ok() && missing(&recovered).is_empty() && verify(&state),
         })
     };
 
@@ -94,7 +100,7 @@ pub(crate) fn holdings_of_log(disk: &SimFs, log: &Path) -> Vec<Holding> {
 fn holdings(disk: &SimFs) -> Vec<Holding> {
     let files = disk.files();
     let logs = files.iter().filter(|path| path.ends_with("META")).filter_map(|path| path.parent());
-    logs.flat_map(|log| holdings_of_log(disk, log)).collect()
+    logs.flat_map(|log| holdings_of_log(disk, log, |_| true)).collect()
 }
 
 /// Returns the part of `acknowledged` that a recovery from these survivors must keep.

@@ -236,6 +236,30 @@ impl Lineage {
         Ok(())
     }
 
+    /// Checks that no restored cluster is ready beside the one that it replaces, if it has run at the
+    /// address of one of that one's voters since `since`, without faults.
+    pub(crate) fn check_replacements(&self, nodes: &[Node], since: Duration) -> Result<(), Broken> {
+        let mut members: Vec<_> =
+            nodes.iter().filter_map(|node| Some((node, node.seen()?))).collect();
+        members.retain(|(_, seen)| seen.since < since);
+
+        for (new, theirs) in &members {
+            let cluster = &self.clusters[&theirs.cluster];
+            let replaced = cluster.parent.filter(|_| cluster.origin == Origin::Restored);
+            for (old, own) in members.iter().filter(|(_, own)| Some(own.cluster) == replaced) {
+                if own.membership.voters().iter().any(|voter| is_at(voter, new))
+                    && old.config.borrow().has_new_secret == new.config.borrow().has_new_secret
+                    && old.is_ready()
+                    && new.is_ready()
+                {
+                    let class = "a cluster and its restored replacement are both ready";
+                    return Err(Check::OneCluster.broken(class, old.standing() + &new.standing()));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Rule J15: checks two nodes that have both led their clusters since `since`, without faults.
     pub(crate) fn check_leaders(
         &self,
@@ -308,6 +332,8 @@ impl Lineage {
             "a cluster stopped for an order that nobody gave"
         } else if !is_ordered && has_replaced_winner {
             "a recovered cluster stopped for the one that it replaces"
+        } else if !is_ordered && own.origin == Origin::Restored && own.parent == Some(winner) {
+            "a restored cluster stopped for the one that it replaces"
         } else if !is_ordered && (1..voters).contains(&theirs.voters_max) {
             "a cluster stopped for a smaller one"
         } else {

@@ -18,7 +18,7 @@ use crate::operations::admin::{
 use crate::operations::backup::{self, BackupInfo, Progress};
 use crate::operations::backup_store::BackupOptions;
 use crate::service::{RestoreOrder, Survivors};
-use crate::sim::cluster::checks::copies::{format_of, holdings_of_log, surviving};
+use crate::sim::cluster::checks::copies::{format_of, holdings_of_survivor, surviving};
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::checks::lineage::{Order, Origin};
 use crate::sim::cluster::checks::recorder::Head;
@@ -188,12 +188,12 @@ impl Site {
         let disk = node.machine.disk();
         let old = format_of(&disk, LOG);
         let directory_since = node.data.borrow().since;
-        let mut holdings = holdings_of_log(&disk, Path::new(LOG));
+        let mut holdings = holdings_of_survivor(&disk, Path::new(LOG));
         let mut copies = Vec::new();
         for other in others {
             let copy = PathBuf::from(format!("/copies/{other}"));
             if other.machine.disk().copy_tree(DIR, &disk, &copy).is_ok() {
-                holdings.extend(holdings_of_log(&other.machine.disk(), Path::new(LOG)));
+                holdings.extend(holdings_of_survivor(&other.machine.disk(), Path::new(LOG)));
                 copies.push(copy);
             }
         }

@@ -93,6 +93,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "driver_stuck"
         | "apply_stuck"
         | "replicas_catching_up"
+        | "replicas_blocked"
         | "log_repair"
         | "state_repair"
         | "storage_damaged"
@@ -143,7 +144,7 @@ pub(super) fn for_waiting(name: &str) -> Option<Remedies> {
         "several_clusters" => &[(CorrectSettings, 10), (AbandonOthers, 11)],
         "superseded" | "copied_directory" => &[(Rejoin, 2)],
         "other_data" => &[(JoinChosen, 3), (Supersede, 3), (AbandonOthers, 10)],
-        "no_majority" => &[(CorrectSettings, 3), (Supersede, 5)],
+        "no_majority" | "old_voter_silent" => &[(CorrectSettings, 3), (Supersede, 5)],
         _ => return None,
     })
 }

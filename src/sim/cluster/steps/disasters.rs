@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::faults::{Outage, plan_power_cut};
 use super::routine::created_group;
+use super::tables::damage_pages;
 use super::{Done, PATIENCE, becomes_ready, linger};
 use crate::operations::admin::{Answer, Request};
 use crate::operations::backup_store::{BackupOptions, Destination, StoredBackup};
@@ -21,19 +22,25 @@ use crate::sim::cluster::site::Site;
 
 pub(super) async fn backup(site: &Site, rng: &mut Rng) -> Done {
     let node = site.contact(rng);
+    node.seen()?;
+    Some(back_up(site, node, rng.chance(400)).await.is_some())
+}
+
+/// Takes a backup into a directory of the node, or else the bucket, and records it.
+pub(super) async fn back_up(site: &Site, node: &Node, is_local: bool) -> Option<Saved> {
     let cluster = node.seen()?.cluster;
     let heads = site.history.borrow().heads(cluster);
-    let is_local = rng.chance(400);
     let url = if is_local { format!("file://{BACKUP_DIR}") } else { site.bucket.url() };
     node.machine.disk().make_dirs(BACKUP_DIR);
 
     let Ok(Answer::BackedUp(report)) = site.ask(node, Request::Backup { url: Some(url) }).await
     else {
-        return Some(false);
+        return None;
     };
     let disk = is_local.then(|| node.machine.disk().snapshot());
-    site.backups.borrow_mut().push(Saved { location: report.url, disk, cluster, heads });
-    Some(true)
+    let saved = Saved { location: report.url, disk, cluster, heads };
+    site.backups.borrow_mut().push(saved.clone());
+    Some(saved)
 }
 
 pub(super) async fn export(site: &Site, rng: &mut Rng) -> Done {
@@ -73,7 +80,7 @@ pub(super) async fn prune(site: &Site, rng: &mut Rng) -> Done {
 }
 
 /// Picks a backup, usually a new one.
-async fn pick_backup(site: &Site, rng: &mut Rng) -> Option<Saved> {
+pub(super) async fn pick_backup(site: &Site, rng: &mut Rng) -> Option<Saved> {
     let mut known = site.scheduled();
     known.extend(site.backups.borrow().iter().cloned());
     if !known.is_empty() && rng.chance(500) {
@@ -162,13 +169,18 @@ pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
     Some(becomes_ready(site, nodes[0]).await && !done.contains(&false))
 }
 
-pub(super) async fn recover(site: &Site, rng: &mut Rng) -> Done {
+pub(super) async fn recover(site: &Site, has_damage: bool, rng: &mut Rng) -> Done {
     let mut survivors = site.shuffled(rng);
     let lost = survivors.split_off(survivors.len().min(*rng.pick(&[1, 1, 1, 2])));
     let early_outage = rng.chance(800).then(|| Outage::any(site, &lost, rng));
     sleep(Duration::from_millis(rng.below(1500))).await;
     for node in &survivors {
         site.stop(node).await;
+    }
+
+    if has_damage {
+        let node = *rng.pick(&survivors);
+        damage_pages(site, node, rng);
     }
 
     // With two survivors, the operator may recover each on its own.
@@ -182,7 +194,8 @@ pub(super) async fn recover(site: &Site, rng: &mut Rng) -> Done {
         site.start_empty(node);
     }
 
-    is_done &= becomes_ready(site, survivors[0]).await;
+    // A damaged state may keep the node from becoming ready.
+    is_done &= becomes_ready(site, survivors[0]).await || has_damage;
     let outage = early_outage.unwrap_or_else(|| Outage::any(site, &lost, rng));
     end_outage(site, outage, &lost, rng).await;
     Some(is_done)

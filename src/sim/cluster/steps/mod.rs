@@ -1,5 +1,6 @@
 //! The steps of a plan. Each ends in bounded time, whatever the steps beside it do to its nodes.
 
+mod circumstances;
 mod disasters;
 mod faults;
 mod hazards;
@@ -64,6 +65,7 @@ pub(super) async fn take(site: &Site, step: &Step) {
 
     // Two damaged copies of one write, or two wrong states, may be a quorum.
     let is_first = site.begun.borrow_mut().insert(action);
+    site.begun.borrow_mut().insert(action.base());
     if !is_first && matches!(action, Action::CorruptDisk | Action::Diverge) {
         return;
     }
@@ -100,7 +102,7 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::Export => disasters::export(site, rng).boxed_local(),
         Action::Prune => disasters::prune(site, rng).boxed_local(),
         Action::Restore => disasters::restore(site, rng).boxed_local(),
-        Action::Recover => disasters::recover(site, rng).boxed_local(),
+        Action::Recover => disasters::recover(site, false, rng).boxed_local(),
         Action::RecoverGroups => disasters::recover_groups(site, rng).boxed_local(),
         Action::Supersede => disasters::supersede(site, rng).boxed_local(),
         Action::Drill => disasters::drill(site, rng).boxed_local(),
@@ -127,6 +129,10 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::StoreFault => faults::store_fault(site, rng).boxed_local(),
         Action::InterruptCopy => tables::interrupt_copy(site, rng).boxed_local(),
         Action::DamageState => tables::damage_state(site, rng).boxed_local(),
+        Action::RestoreElsewhere => circumstances::restore_elsewhere(site, rng).boxed_local(),
+        Action::RecoverDamaged => disasters::recover(site, true, rng).boxed_local(),
+        Action::BackupBehind => circumstances::back_up_behind(site, rng).boxed_local(),
+        Action::FailBesideLaggard => circumstances::fail_beside_laggard(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),
     }
 }

@@ -1,6 +1,7 @@
 //! The faults that are aimed at tables on disk: interrupted copies, and damage.
 
 use core::time::Duration;
+use std::path::PathBuf;
 
 use tokio::time::{sleep, timeout};
 
@@ -8,10 +9,12 @@ use super::faults::{Outage, pick_file, plan_power_cut};
 use super::routine::in_group;
 use super::{Done, PATIENCE, linger};
 use crate::operations::admin::Request;
-use crate::operations::backup::state_files::{DAMAGED, OWNER, TABLES};
+use crate::operations::backup::state_files::{DAMAGED, OWNER};
 use crate::sim::Rng;
+use crate::sim::cluster::app::is_state_file;
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::Node;
+use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
 /// Much shorter than a copy or a repair, which [`Site::wait`] can miss.
@@ -37,8 +40,13 @@ fn has_incomplete_state(node: &Node) -> bool {
         .any(|text| String::from_utf8_lossy(&text).contains("incomplete"))
 }
 
-/// Keeps `node` down until the others have trimmed the log that it needs.
-async fn leave_behind(site: &Site, node: &Node, others: &[&Node], rng: &mut Rng) {
+/// Stops `node`, and returns its outage once the others have trimmed the log that it needs.
+pub(super) async fn leave_behind<'a>(
+    site: &'a Site,
+    node: &'a Node,
+    others: &[&Node],
+    rng: &mut Rng,
+) -> Outage<'a> {
     let absence = Outage::crash(site, &[node], rng);
     sleep(Duration::from_millis(rng.between(2000, 4000))).await;
 
@@ -50,14 +58,14 @@ async fn leave_behind(site: &Site, node: &Node, others: &[&Node], rng: &mut Rng)
             }
         }
     }
-    absence.end();
+    absence
 }
 
 /// Is complete if a node had begun to replace its state when the fault came.
 pub(super) async fn interrupt_copy(site: &Site, rng: &mut Rng) -> Done {
     let mut others = site.shuffled(rng);
     let node = others.pop().filter(|_| others.len() >= 2)?;
-    leave_behind(site, node, &others, rng).await;
+    leave_behind(site, node, &others, rng).await.end();
 
     if !happens(|| has_incomplete_state(node)).await {
         return Some(false);
@@ -81,11 +89,10 @@ pub(super) async fn interrupt_copy(site: &Site, rng: &mut Rng) -> Done {
     Some(true)
 }
 
-/// Is complete if the node finds the damage. It may instead overwrite it, or never use the page.
-pub(super) async fn damage_state(site: &Site, rng: &mut Rng) -> Done {
-    let node = site.shuffled(rng)[0];
+/// Flips bits in one of the node's on-disk states, and returns its file.
+pub(super) fn damage_pages(site: &Site, node: &Node, rng: &mut Rng) -> Option<PathBuf> {
     let disk = node.machine.disk();
-    let path = pick_file(node, rng, |path| path.ends_with(TABLES))?;
+    let path = pick_file(node, rng, is_state_file)?;
     let contents = disk.contents(&path)?;
     let pages = contents.chunks(PAGE_BYTES).enumerate();
     let written: Vec<_> =
@@ -93,12 +100,21 @@ pub(super) async fn damage_state(site: &Site, rng: &mut Rng) -> Done {
     written.first()?;
 
     site.note(format_args!("  {} on {node} is damaged", path.display()));
+    site.begun.borrow_mut().insert(Action::DamageState);
     site.copies.borrow_mut().excuse_damage(&disk);
     for _ in 0..*rng.pick(&[1, 10, 100, 100]) {
         let (index, page) = *rng.pick(&written);
         let byte = index * PAGE_BYTES + rng.below(page.len() as u64) as usize;
         disk.rot(&path, byte, rng.below(8) as u8);
     }
+    Some(path)
+}
+
+/// Is complete if the node finds the damage. It may instead overwrite it, or never use the page.
+pub(super) async fn damage_state(site: &Site, rng: &mut Rng) -> Done {
+    let node = site.shuffled(rng)[0];
+    let disk = node.machine.disk();
+    let path = damage_pages(site, node, rng)?;
     if rng.chance(250) {
         Outage::crash(site, &[node], rng).end();
     }

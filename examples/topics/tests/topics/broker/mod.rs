@@ -6,6 +6,7 @@ mod connections;
 mod failures;
 mod metadata;
 mod program;
+mod survivors;
 
 use paxos::admin::{Answer, Request};
 use testkit::eventually;

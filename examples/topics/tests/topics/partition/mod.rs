@@ -65,6 +65,7 @@ impl Fixture {
         let entries = fs::read_dir(&self.dir).unwrap().map(Result::unwrap);
         let mut names: Vec<_> =
             entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        names.retain(|name| !name.starts_with("paxos-"));
         names.sort();
         names
     }

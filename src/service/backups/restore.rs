@@ -286,6 +286,14 @@ impl RestoreOrder {
         let copy = download(backup, &dir, progress).await;
         let copy = copy.map_err(|error| ServiceError::Backup(error.to_string()))?;
 
+        // The manifests of release 0.1.4 do not list the voters. Damage is reported below.
+        if self.lineage.old_voters.is_empty()
+            && let Some(path) = copy.path(&group_file(GROUP_ZERO))
+            && let Ok(main) = blocking(move || Ok(Backup::open(&path))).await?
+        {
+            self.lineage.old_voters = main.addresses;
+        }
+
         let progress = progress.clone();
         let move_group = move |group, sink: &mut Bootstrapper<'_>| {
             let missing = || BackupError::Damaged { what: format!("the backup lacks {group}") };

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
-use paxos_core::membership::{Member, Membership};
+use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::sim::Rng;
 
 use crate::service::lineage::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
@@ -135,6 +135,34 @@ fn restore_binds_from_the_place_of_any_voter() {
     assert_eq!(meet(&grown, &Cluster::restored(2, "ab", "abc")), [Obey, Continue]);
     let shared_name = Cluster::founded(1, "abc", "bc", "bcx");
     assert_eq!(meet(&shared_name, &Cluster::restored(2, "x", "bcx")), [Obey, Continue]);
+}
+
+#[test]
+fn restore_binds_in_the_place_of_a_voter_that_a_standby_has_replaced() {
+    let old = Cluster::founded(1, "bcd", "bcd", "bc");
+    let restored = Cluster::restored(2, "axy", "axy");
+    let round = old.answers().into_iter().chain(restored.answers()).collect();
+
+    let mut leader = old.first();
+    let view = leader.view().unwrap().clone();
+    let demoted = Member { addresses: addresses("a"), ..Member::new(ReplicaId::new(9)) };
+    let membership = view.membership.changed(Change::AddObserver(demoted)).unwrap();
+    leader.standing = Standing::Member(View { membership, ..view });
+
+    // A drill on a machine that never voted stops nothing.
+    for (old_voters, verdict) in [("abc", Obey), ("bcd", Continue)] {
+        let mut rival = restored.first();
+        lineage_of(&mut rival).old_voters = addresses(old_voters);
+        assert_eq!(judge(&leader, &rival, &round, &addresses("bc")), verdict);
+    }
+}
+
+#[test]
+fn restored_member_stops_for_the_old_cluster_only_on_an_order() {
+    let lineage = Lineage { orders: vec![Order::restore(OLD)], ..Lineage::default() };
+    assert!(lineage.overrules_concession(OLD, false));
+    assert!(!lineage.overrules_concession(OLD, true));
+    assert!(!lineage.overrules_concession(ClusterId::new(9), false));
 }
 
 #[test]

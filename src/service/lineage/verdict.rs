@@ -60,15 +60,17 @@ impl<'a> Side<'a> {
         member.addresses.iter().any(|address| self.view.has_address(address))
     }
 
-    /// Returns the members whose place `order` may take: the survivor of a recovery, if it still is
-    /// a member. For a restore they are the voters, and the listed peers, which get their votes back.
-    fn replaced_by(self, order: &Order) -> impl Iterator<Item = &'a Member> {
+    /// Returns the members whose place the `order` of `holder` may take: the survivor of a recovery,
+    /// if it still is a member. For a restore they are the voters, those of the backup's time, and
+    /// the listed peers, which get their votes back.
+    fn replaced_by(self, order: &Order, holder: Self) -> impl Iterator<Item = &'a Member> {
         let survivor = order.survivor;
+        let old_voters = holder.node.lineage().map_or(&[][..], |lineage| &lineage.old_voters);
         self.view.membership.members().filter(move |member| match survivor {
             Some(id) => id == member.id,
             None => {
                 self.view.membership.voter_index(member.id).is_some()
-                    || self.peers().iter().any(|peer| has_address(member, peer))
+                    || self.peers().iter().chain(old_voters).any(|at| has_address(member, at))
             }
         })
     }
@@ -158,7 +160,7 @@ impl Meeting<'_> {
         // Behind a shared name, nodes may have restarted with other addresses.
         let is_at_peer = self.have_same_peers()
             && !self.reached(other, |address| self.listed.contains(address)).is_empty();
-        own.replaced_by(order).any(|member| {
+        own.replaced_by(order, other).any(|member| {
             let is_running = own.node.is_connected_to(member.id)
                 || self.reached(own, |_| true).contains(&member.id);
             let in_its_place = self.reached(other, |address| has_address(member, address));
@@ -176,7 +178,7 @@ impl Meeting<'_> {
 
         let is_at_peer =
             self.have_same_peers() && self.listed.iter().any(|peer| own.view.has_address(peer));
-        other.replaced_by(order).any(|member| {
+        other.replaced_by(order, own).any(|member| {
             (is_at_peer || own.has_address_of(member))
                 && !self.reached(other, |_| true).contains(&member.id)
         })

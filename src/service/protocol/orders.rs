@@ -108,6 +108,13 @@ impl Lineage {
         self.order_for(cluster).is_some_and(|order| order.is_explicit)
     }
 
+    /// Returns whether a member ignores its leader's call to stop for `winner`. A leader of release
+    /// 0.1.4 gives way without an order, even to the cluster that its restore replaced.
+    pub(crate) fn overrules_concession(&self, winner: ClusterId, is_ordered: bool) -> bool {
+        self.order_for(winner)
+            .is_some_and(|order| order.is_explicit || (order.is_restore() && !is_ordered))
+    }
+
     /// Adds an order, or extends the one for the same cluster.
     pub(crate) fn add(&mut self, order: Order) {
         if let Some(known) = self.orders.iter_mut().find(|known| known.cluster == order.cluster) {
@@ -140,6 +147,9 @@ impl Lineage {
             }
         }
         self.contents = self.contents.take().or_else(|| other.contents.clone());
+        if self.old_voters.is_empty() {
+            self.old_voters.clone_from(&other.old_voters);
+        }
         self.round_floor = self.round_floor.max(other.round_floor);
     }
 

@@ -127,10 +127,12 @@ async fn on_replica(
 
     if let Request::Concede { cluster, winner, address, bound_in } = request {
         let is_current = bound_in.is_none_or(|epoch| epoch >= membership.epoch());
-        let is_overruled = state.discovery.lineage.borrow().supersedes(winner);
+        let is_ordered = bound_in.is_some();
+        let is_overruled =
+            state.discovery.lineage.borrow().overrules_concession(winner, is_ordered);
         if node.identity.cluster == cluster && is_current && !is_overruled {
             let winner = Rival { cluster: winner, address };
-            parts.disputes.stop(Conflict::Cluster { winner, is_ordered: bound_in.is_some() });
+            parts.disputes.stop(Conflict::Cluster { winner, is_ordered });
         }
         return Ok(Response::Accepted);
     }

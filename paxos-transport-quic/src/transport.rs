@@ -223,7 +223,7 @@ impl Transport for QuicTransport {
         for endpoint in &self.shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
-            self.tasks.push(tokio::spawn(accepting));
+            self.tasks.push(self.shared.runtime.spawn(accepting));
         }
 
         if let Some((port, handler)) = self.shared.port.as_ref().zip(self.handler.take()) {
@@ -231,7 +231,7 @@ impl Transport for QuicTransport {
         }
         for acceptor in self.listeners.drain(..) {
             let accepting = accept_tcp(Arc::clone(&self.shared), acceptor);
-            self.tasks.push(tokio::spawn(accepting));
+            self.tasks.push(self.shared.runtime.spawn(accepting));
         }
     }
 

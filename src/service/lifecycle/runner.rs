@@ -319,13 +319,27 @@ impl Runner {
         }
     }
 
+    /// Adds the remedy to the error of a replica that started after a wait. Only [`open_or_rejoin`]
+    /// can set unusable state aside, and the next start gets there without waiting.
+    fn explain_late_start(&self, error: ServiceError) -> ServiceError {
+        if let ServiceError::Start(cause) = &error
+            && is_unusable(cause)
+        {
+            return self.opened.directory.failed(&format!(
+                "{cause}. The files are kept; restart this node, and it is rebuilt from its peers \
+                 or says why it cannot be"
+            ));
+        }
+        error
+    }
+
     async fn work(&mut self, launch: Option<Launch>) -> Result<StopReason, ServiceError> {
         let state = Arc::clone(&self.parts.state);
         if let Some(launch) = launch {
             if !self.become_member().await? {
                 return Ok(StopReason::Shutdown);
             }
-            self.start_replica(launch).await?;
+            self.start_replica(launch).await.map_err(|error| self.explain_late_start(error))?;
         }
 
         if state.node().is_none() {

@@ -118,7 +118,7 @@ def check_names() -> None:
     source = "".join(path.read_text() for path in paths)
     names = set(re.findall(r'"(\w+)"', source))
     # A macro names these metrics after fields.
-    names |= set(re.findall(r"\w+", (ROOT / "src/metrics/mod.rs").read_text()))
+    names |= set(re.findall(r"\w+", (ROOT / "src/types/metrics/mod.rs").read_text()))
 
     for metric in metric_names(" ".join([RULES, *dashboard_queries()])):
         # The writers add prefixes and suffixes.

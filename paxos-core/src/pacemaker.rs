@@ -210,6 +210,14 @@ impl Pacemaker {
 
     // --- timers
 
+    pub(crate) fn set_timeouts(&mut self, config: &Config) {
+        self.election_timeout = config.election_timeout;
+        self.election_jitter = config.election_jitter;
+        self.retransmit_interval = config.retransmit_interval;
+        self.fetch_timeout = config.fetch_timeout;
+        self.disk_stall = config.disk_stall;
+    }
+
     /// Returns the earliest deadline.
     #[inline]
     pub(crate) fn wake_at(&self) -> Option<Time> {

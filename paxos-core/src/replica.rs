@@ -25,6 +25,7 @@ mod repair;
 mod safety;
 mod shared_votes;
 mod snapshot;
+mod timeouts;
 mod transfer;
 
 pub use page::LogPage;

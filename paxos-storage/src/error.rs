@@ -61,15 +61,15 @@ impl HeadError {
 fn advice(error: &io::Error) -> &'static str {
     use io::ErrorKind as Is;
     if is_full(error) {
-        " (free some space, or raise the quota, then start the replica again)"
+        " (free some space, or raise the quota)"
     } else if is_out_of_descriptors(error) {
-        " (raise the limit on open files, `ulimit -n`, then start the replica again)"
+        " (raise the limit on open files, `ulimit -n`)"
     } else if matches!(error.kind(), Is::PermissionDenied | Is::ReadOnlyFilesystem) {
-        " (give the replica's user read and write access, then start it again)"
+        " (give the replica's user read and write access)"
     } else if matches!(error.kind(), Is::NotFound | Is::NotADirectory) {
         " (check the path, and that its disk is mounted)"
     } else {
-        " (check the device and the system log before starting the replica again)"
+        " (check the device and the system log)"
     }
 }
 

@@ -107,40 +107,53 @@ fn one_line(text: &str) -> String {
 /// # }
 /// ```
 #[derive(Clone, Debug, Default)]
-pub struct Problems(Arc<Mutex<BTreeMap<String, Problem>>>);
+pub struct Problems(Arc<Mutex<BTreeMap<String, Reported>>>);
+
+#[derive(Clone, Debug)]
+struct Reported {
+    problem: Problem,
+    is_logged: bool,
+}
 
 impl Problems {
     /// Reports a problem, in place of any with its name. Logs it if it is new or has another
     /// severity.
     #[expect(clippy::needless_pass_by_value, reason = "callers build the problem for this call")]
     pub fn report(&self, problem: Problem) {
-        let previous = self.lock().insert(problem.name.clone(), problem.clone());
-        if previous.is_none_or(|previous| previous.severity != problem.severity) {
+        let reported = Reported { problem: problem.clone(), is_logged: true };
+        let previous = self.lock().insert(problem.name.clone(), reported);
+        let previous = previous.filter(|previous| previous.is_logged);
+        if previous.is_none_or(|previous| previous.problem.severity != problem.severity) {
             tracing::warn!(problem = problem.name, severity = %problem.severity, "{problem}");
         }
+    }
+
+    /// Like [`Problems::report`], but logs nothing. Use it for a condition that every start goes
+    /// through, and call `report` once it has lasted too long.
+    pub fn report_expected(&self, problem: Problem) {
+        self.lock().insert(problem.name.clone(), Reported { problem, is_logged: false });
     }
 
     /// Makes the node unready for a planned stop, which deserves no warning.
     #[cfg(feature = "process")]
     pub(crate) fn report_stopping(&self) {
-        let problem = Problem::stopping();
-        self.lock().insert(problem.name.clone(), problem);
+        self.report_expected(Problem::stopping());
     }
 
     /// Withdraws the problem with this name, if there is one.
     pub fn clear(&self, name: &str) {
         let removed = self.lock().remove(name);
-        if removed.is_some() {
+        if removed.is_some_and(|removed| removed.is_logged) {
             tracing::info!(problem = name, "the problem has ended");
         }
     }
 
     /// Returns the reported problems, ordered by name.
     pub fn list(&self) -> Vec<Problem> {
-        self.lock().values().cloned().collect()
+        self.lock().values().map(|reported| reported.problem.clone()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Problem>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Reported>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -28,6 +28,7 @@ use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::session::Numbering;
 use crate::runtime::pipeline::unapplied::Unapplied;
 use crate::runtime::pipeline::waiters::Waiting;
+use crate::runtime::snapshot::shrinking::StateSize;
 use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 use crate::types::capacity::Shortage;
 use crate::types::error::{ClientError, ReconfigureError, StopReason, TransferError};
@@ -67,18 +68,23 @@ pub(crate) struct Shared {
     /// Each client's pending requests.
     pub(crate) admission: Arc<Admission>,
     pub(crate) read_pass: ReadPass,
+    pub(crate) state_size: StateSize,
     /// The largest command, including its header.
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
     #[cfg(feature = "service")]
     transition: AtomicU8,
     applied: AtomicU64,
+    /// The slots up to this one are a replay.
+    pub(crate) committed_at_start: Slot,
     /// The state machine's own applied slot at startup.
     pub(crate) included: OnceLock<Slot>,
     /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
     call_started: AtomicU64,
     /// The nanoseconds that a loaded host adds between two sweeps for timed-out requests.
     sweep_delay: AtomicU64,
+    /// The request timeout in effect, in nanoseconds.
+    request_timeout: AtomicU64,
     /// The log's level, packed.
     level: AtomicU64,
     /// The driver's waker, which all of its sources share.
@@ -140,6 +146,11 @@ pub(crate) struct Shared {
 /// Keeps [`crate::Node::stopped`] waiting. Its holder drops it a bounded time after the node stops.
 pub(crate) type EndGuard = watch::Receiver<()>;
 
+/// Saturates at about 584 years.
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
 impl Shared {
     pub(crate) fn new(
         options: &NodeOptions,
@@ -162,9 +173,12 @@ impl Shared {
             #[cfg(feature = "service")]
             transition: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
+            committed_at_start: published.status.committed,
             included: OnceLock::new(),
             call_started: AtomicU64::new(u64::MAX),
             sweep_delay: AtomicU64::new(0),
+            request_timeout: AtomicU64::new(nanos(options.request_timeout)),
+            state_size: StateSize::default(),
             level: AtomicU64::new(0),
             changed: Source::new(&driver),
             driver,
@@ -340,6 +354,16 @@ impl Shared {
 
     pub(crate) fn sweep_delay(&self) -> Duration {
         Duration::from_nanos(self.sweep_delay.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_request_timeout(&self, timeout: Duration) {
+        self.request_timeout.store(nanos(timeout), Ordering::Relaxed);
+    }
+
+    /// Returns the timeout of a request that has none of its own. Rule E15 stretches it.
+    #[inline]
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_nanos(self.request_timeout.load(Ordering::Relaxed))
     }
 
     pub(crate) fn call_started(&self) -> Option<Time> {

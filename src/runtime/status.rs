@@ -274,6 +274,19 @@ pub(crate) enum Pace {
     Behind,
 }
 
+/// The delays that call for a longer election timeout than is configured.
+#[derive(Clone, Copy, Debug, Default)]
+#[cfg_attr(not(all(unix, feature = "ctl")), allow(dead_code, reason = "only `admin` reads it"))]
+pub(crate) struct Slowness {
+    /// The longest round trip, and its peer.
+    pub(crate) round_trip: Option<(Duration, ReplicaId)>,
+    /// The time of a write to the log.
+    pub(crate) write: Option<Duration>,
+    /// The election timeout in effect.
+    pub(crate) election_timeout: Duration,
+    pub(crate) is_timeout_fixed: bool,
+}
+
 /// The driver's measurements for health checks.
 #[derive(Debug, Default)]
 #[cfg_attr(not(all(unix, feature = "ctl")), allow(dead_code, reason = "only `admin` reads it"))]
@@ -284,6 +297,15 @@ pub(crate) struct Progress {
     /// Since when the replica has not been connected to a leader in both directions.
     pub(crate) leaderless_since: Option<Time>,
     pub(crate) is_disk_stalled: bool,
+    pub(crate) slowness: Slowness,
+    /// The bytes per second at which commands complete, if others are being refused for that.
+    pub(crate) overload: Option<u64>,
+    /// The description of a refused link that may explain a missing member.
+    pub(crate) refusal: Option<String>,
+    /// The peers whose heartbeats arrive, whether or not their echoes are in time.
+    pub(crate) heard_peers: Vec<ReplicaId>,
+    /// The highest slot that is known to be committed, here or at a peer.
+    pub(crate) known_committed: Slot,
     /// The peers that are connected, and store committed slots within the limit.
     pub(crate) live_peers: Vec<ReplicaId>,
     /// How long a call of the state machine has run, if a connected peer has applied more and the

@@ -1,7 +1,6 @@
 //! Applies the entries of one source, such as a file or the environment, to settings.
 
 use core::fmt;
-use core::time::Duration;
 use std::path::{Path, PathBuf};
 
 use paxos_core::config::Config;
@@ -11,9 +10,7 @@ use super::error::{Origin, shown_name};
 use super::keys::{self, Field, Key, Kind};
 use super::value::Value;
 use super::{Credentials, Secret, Settings, SettingsError, address, file};
-
-/// The `wan` preset's request timeout, which must outlast its slower elections.
-const WAN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::types::options::timeouts::{Fixed, WAN_REQUEST_TIMEOUT};
 
 /// A known key with its value.
 pub(super) struct Entry {
@@ -87,6 +84,20 @@ impl Settings {
     pub(super) fn origin(&self, key: &Key) -> Option<&Origin> {
         let (_, value, origin) = self.origins.0.iter().rfind(|(name, ..)| *name == key.name)?;
         (self.tunable(key).as_ref() == Some(value)).then_some(origin)
+    }
+
+    /// Returns the timeouts that a source has set, even to their default.
+    pub(crate) fn fixed_timeouts(&self) -> Fixed {
+        let is_set = |name| keys::find(name).is_some_and(|key| self.origin(key).is_some());
+        Fixed {
+            election_timeout: is_set("election_timeout"),
+            election_jitter: is_set("election_jitter"),
+            disk_stall: is_set("disk_stall"),
+            retransmit_interval: is_set("retransmit_interval"),
+            fetch_timeout: is_set("fetch_timeout"),
+            quorum_read_timeout: is_set("quorum_read_timeout"),
+            request_timeout: is_set("request_timeout"),
+        }
     }
 
     fn set(&mut self, Entry { key, value, origin }: &Entry) -> Result<(), String> {

@@ -29,6 +29,9 @@ pub(crate) struct ClusterArguments {
     /// Draw none of these kinds of steps
     #[arg(long, value_name = "KINDS", value_delimiter = ',', hide_possible_values = true)]
     without: Vec<Action>,
+    /// Keep all links and disks as fast as those of a local network
+    #[arg(long)]
+    fast: bool,
     /// Run only the steps with these numbers; 0 means none
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', requires = "seed")]
     steps: Option<Vec<usize>>,
@@ -68,6 +71,7 @@ impl ClusterArguments {
         });
         options.steps.clone_from(&self.steps);
         options.has_state_on_disk = true;
+        options.has_slow_spells = !self.fast;
         options.log = self.log;
         options.keeps_events = self.twice || self.events;
         options
@@ -78,7 +82,8 @@ impl ClusterArguments {
         let lists =
             [list("steps", steps), list("only", &self.only), list("without", &self.without)];
         let on_disk = if self.on_disk { " --on-disk" } else { "" };
-        format!("--depth cluster{on_disk} --seed {}{}", outcome.seed, lists.concat())
+        let fast = if self.fast { " --fast" } else { "" };
+        format!("--depth cluster{on_disk}{fast} --seed {}{}", outcome.seed, lists.concat())
     }
 
     fn replay_command(&self, outcome: &Outcome) -> String {
@@ -284,9 +289,10 @@ mod tests {
 
     fn assert_passes(seed: u64, steps: &[usize], on_disk: bool) {
         let steps = Some(steps.to_vec());
-        // These seeds failed without the variants, which would change their steps.
+        // These seeds failed without the variants and slow spells, which would change their runs.
         let without = Action::variants().to_vec();
-        let arguments = ClusterArguments { on_disk, without, steps, ..ClusterArguments::default() };
+        let arguments =
+            ClusterArguments { on_disk, without, fast: true, steps, ..ClusterArguments::default() };
         let outcome = arguments.simulation().run_seed(seed, &arguments.options());
         assert!(outcome.broken.is_none(), "{outcome}");
     }
@@ -294,6 +300,7 @@ mod tests {
     fn assert_lost_disks_need(remedy: &str, seed: u64) {
         let mut options = Options::default();
         options.actions = vec![Action::LoseDisk];
+        options.has_slow_spells = false;
         options.steps = Some(vec![1]);
 
         let outcome = ClusterArguments::default().simulation().run_seed(seed, &options);

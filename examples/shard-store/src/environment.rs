@@ -42,6 +42,11 @@ pub trait Environment: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// Returns the factor by which a slow network or disk lengthens the store's timeouts.
+    fn timeout_factor(&self) -> u32 {
+        1
+    }
+
     /// Reads the monotonic clock.
     fn elapsed(&self) -> Duration;
 

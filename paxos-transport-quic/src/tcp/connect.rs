@@ -181,22 +181,20 @@ pub(crate) async fn dial(
         Purpose::Main | Purpose::Client => &[Lane::Control, Lane::Log],
         Purpose::Bulk => &[Lane::Bulk],
     };
-    let dialling = async {
-        let token = tls::random().map_err(|error| Close::lost(error.to_string()))?;
-        let mut sockets = Vec::new();
-        let mut key = None;
-        for lane in lanes {
-            let opening = Opening { lane: *lane, sought: replica, token };
-            let (socket, proven) = open(target, opening, tls.as_ref(), limits).await?;
-            sockets.push(socket);
-            key = proven;
-        }
-        Ok(Parts { sockets, remote, key, purpose, sought: replica, registration })
-    };
 
-    let parts = timeout(limits.handshake_timeout, dialling)
-        .await
-        .unwrap_or_else(|_| Err(target.timed_out()))?;
+    let token = tls::random().map_err(|error| Close::lost(error.to_string()))?;
+    let mut sockets = Vec::new();
+    let mut key = None;
+    // Each socket takes three round trips, so each gets the whole timeout.
+    for lane in lanes {
+        let opening = Opening { lane: *lane, sought: replica, token };
+        let opened = timeout(limits.handshake_timeout, open(target, opening, tls.as_ref(), limits));
+        let (socket, proven) = opened.await.map_err(|_| target.timed_out())??;
+        sockets.push(socket);
+        key = proven;
+    }
+
+    let parts = Parts { sockets, remote, key, purpose, sought: replica, registration };
     Ok(Connection::new(parts, limits))
 }
 

@@ -104,12 +104,20 @@ pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport),
     }
 
     let known = answered.iter().filter_map(|one| one.report.as_ref().ok()?.ballot).max();
+    let mut reports = answered.iter().filter_map(|one| one.report.as_ref().ok());
+    let reaches_quorum = reports.any(|report| report.connectivity == Connectivity::Quorum);
     Err(Failure::Failed(match known.map(Ballot::leader) {
         Some(leader) => format!(
             "{leader} leads but is not among the nodes that answered: pass its socket, and check \
              that it is running"
         ),
-        None => "there is no leader: check paxosctl status, and try again".to_owned(),
+        None if reaches_quorum => {
+            "there is no leader, although a majority answers: try again after the election"
+                .to_owned()
+        }
+        None => "no majority of the voters answers, so nothing can be changed: start the missing \
+                 ones. If they are gone for good, see `paxosctl recover`"
+            .to_owned(),
     }))
 }
 
@@ -168,6 +176,7 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
 
     let others = report.voters.len() + report.observers.len();
     let room = match report.room {
+        DiskSpace::Ample if report.slow_write.is_some() => "slow",
         DiskSpace::Ample => "ok",
         DiskSpace::Full => "full",
     };

@@ -19,6 +19,7 @@ use crate::types::capacity::MemoryGuard;
 use crate::types::error::StartError;
 use crate::types::metrics::Meters;
 use crate::types::options::NodeOptions;
+use crate::types::options::timeouts::Fixed;
 
 /// Collects the parts of a [`Host`]. Created by [`Host::builder`].
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub struct HostBuilder {
     config: Config,
     node_options: NodeOptions,
     options: HostOptions,
+    fixed_timeouts: Fixed,
 }
 
 impl fmt::Debug for HostBuilder {
@@ -67,6 +69,13 @@ impl HostBuilder {
         self
     }
 
+    /// Keeps these timeouts from being stretched, even if they have their default values.
+    #[cfg(feature = "service")]
+    pub(crate) fn fixed_timeouts(mut self, fixed: Fixed) -> Self {
+        self.fixed_timeouts = fixed;
+        self
+    }
+
     /// Sets the budgets that the groups share.
     pub fn options(mut self, options: HostOptions) -> Self {
         self.options = options;
@@ -99,7 +108,7 @@ impl HostBuilder {
         storage: Box<dyn Storage>,
         transport: Box<dyn Transport>,
     ) -> Result<Host, HostError> {
-        let Self { mut config, node_options, mut options, .. } = self;
+        let Self { mut config, node_options, mut options, fixed_timeouts, .. } = self;
         let memory = MemoryGuard::new(options.memory_quota_bytes);
         if let Some(limit_bytes) = memory.usage().limit_bytes {
             options.fit_buffers(&mut config, limit_bytes as usize);
@@ -124,7 +133,9 @@ impl HostBuilder {
             "opened a host"
         );
         let time = Arc::clone(&clock);
-        let switch = Switch::new(transport, incarnation, time, options.for_switch(&config));
+        let switch_options = options.for_switch(&config, fixed_timeouts);
+        let switch = Switch::new(transport, incarnation, time, switch_options);
+        switch.watch_writes(Arc::clone(&meters.write_time));
         let scheduler = Scheduler::start(&switch, &store, &config, &options)?;
         Ok(Host::run(Resources {
             store,
@@ -136,6 +147,7 @@ impl HostBuilder {
             config,
             node_options,
             options,
+            fixed_timeouts,
             audit_budget: Budget::default(),
             record_budget: Budget::default(),
         }))

@@ -190,6 +190,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             applier.reopen_with(reopen);
         }
         driver.set_commit_delay(self.commit_delay);
+        driver.fix_timeouts(host.resources().fixed_timeouts);
         shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
         if is_main {
             driver.attach_as_main(link);

@@ -30,6 +30,7 @@ use crate::types::error::StopReason;
 use crate::types::machine::StateMachine;
 use crate::types::metrics::Meters;
 use crate::types::options::NodeOptions;
+use crate::types::options::timeouts::Fixed;
 
 /// A drain gives up after this many rounds in which no leadership moved.
 const DRAIN_RETRIES: u32 = 4;
@@ -48,6 +49,7 @@ pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) node_options: NodeOptions,
     pub(crate) options: HostOptions,
+    pub(super) fixed_timeouts: Fixed,
     /// The CPU time for the audits of all groups.
     pub(super) audit_budget: Budget,
     /// The time for the records of all created groups.

@@ -4,6 +4,8 @@ use paxos_core::config::Config;
 
 use crate::runtime::switch::SwitchOptions;
 use crate::types::error::StartError;
+use crate::types::options::NodeOptions;
+use crate::types::options::timeouts::Fixed;
 
 /// The busy groups of a host together send about as many heartbeats as this many would on time.
 const GROUPS_PER_STRETCH: usize = 32;
@@ -81,10 +83,12 @@ impl HostOptions {
         config.apply_bytes_max = config.apply_bytes_max.min(limit_bytes / 256).max(1);
     }
 
-    pub(crate) fn for_switch(&self, config: &Config) -> SwitchOptions {
+    pub(crate) fn for_switch(&self, config: &Config, fixed: Fixed) -> SwitchOptions {
+        let fixed = fixed.and_changed(config, &NodeOptions::default());
         SwitchOptions {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout: config.election_timeout,
+            is_timeout_fixed: fixed.election_timeout,
             waking_max: self.waking_max,
             groups_per_stretch: GROUPS_PER_STRETCH,
             memory_bytes: self.memory_bytes,

@@ -562,9 +562,7 @@ pub(crate) fn assemble<M: StateMachine>(
     applier.dedup.catalog = catalog;
     applier.mark.clone_from(&snapshot_init.mark);
 
-    let timeout = options.request_timeout;
-    let node =
-        Node::new(NodeIdentity::of(&format), Arc::clone(&shared), timeout, codec, requests_tx);
+    let node = Node::new(NodeIdentity::of(&format), Arc::clone(&shared), codec, requests_tx);
     let parts = DriverParts {
         format,
         replica,

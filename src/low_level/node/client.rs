@@ -63,7 +63,8 @@ pub struct Client<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     requests: mpsc::UnboundedSender<Request>,
-    timeout: Duration,
+    /// `None` follows the node's request timeout.
+    timeout: Option<Duration>,
     /// Shared by clones, which therefore share one fair share.
     bucket: ClientBucket,
 }
@@ -91,10 +92,9 @@ impl<M: StateMachine> Client<M> {
         shared: Arc<Shared>,
         codec: Arc<dyn CommandCodec<M::Command>>,
         requests: mpsc::UnboundedSender<Request>,
-        timeout: Duration,
     ) -> Self {
         let bucket = shared.next_bucket();
-        Self { shared, codec, requests, timeout, bucket }
+        Self { shared, codec, requests, timeout: None, bucket }
     }
 
     /// Returns a client of the same node with the given fair share.
@@ -105,7 +105,7 @@ impl<M: StateMachine> Client<M> {
     /// Sets this client's request timeout. A timeout is reported at most 100 ms late.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = Some(timeout);
         self
     }
 
@@ -383,7 +383,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     fn deadline(&self) -> Time {
-        self.shared.clock.now().after(self.timeout)
+        self.shared.clock.now().after(self.timeout.unwrap_or_else(|| self.shared.request_timeout()))
     }
 
     /// Sends a command in the node's session, retrying until its outcome is known or it times out.

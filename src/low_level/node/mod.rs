@@ -15,7 +15,6 @@ pub(crate) mod machine_checks;
 mod raise;
 
 use core::fmt;
-use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
@@ -85,7 +84,6 @@ pub struct Node<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     requests: mpsc::UnboundedSender<Request>,
-    timeout: Duration,
 }
 
 impl<M: StateMachine> fmt::Debug for Node<M> {
@@ -103,11 +101,10 @@ impl<M: StateMachine> Node<M> {
     pub(crate) fn new(
         identity: NodeIdentity,
         shared: Arc<Shared>,
-        timeout: Duration,
         codec: Arc<dyn CommandCodec<M::Command>>,
         requests: mpsc::UnboundedSender<Request>,
     ) -> Self {
-        Self { identity, shared, codec, requests, timeout }
+        Self { identity, shared, codec, requests }
     }
 
     /// Returns a new client, which gets its own fair share of the node. After the node stops, its
@@ -115,7 +112,7 @@ impl<M: StateMachine> Node<M> {
     pub fn client(&self) -> Client<M> {
         let shared = Arc::clone(&self.shared);
         let codec = Arc::clone(&self.codec);
-        Client::new(shared, codec, self.requests.clone(), self.timeout)
+        Client::new(shared, codec, self.requests.clone())
     }
 
     pub(crate) fn codec(&self) -> Arc<dyn CommandCodec<M::Command>> {

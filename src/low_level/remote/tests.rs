@@ -344,7 +344,10 @@ impl Harness {
     fn new() -> Self {
         let attempt = Duration::from_secs(2);
         let session_ttl = Duration::from_secs(1);
-        Self { calls: Calls::new(Timeouts { attempt, session_ttl }), now: Instant::now() }
+        Self {
+            calls: Calls::new(Timeouts { attempt, attempt_min: None, session_ttl }),
+            now: Instant::now(),
+        }
     }
 
     fn push(&mut self, kind: CallKind) -> (Progress, Answered) {
@@ -813,7 +816,11 @@ fn commands_do_not_starve_reads() {
 #[test]
 fn maximum_timeouts_do_not_overflow() {
     let mut client = Harness::new();
-    client.calls = Calls::new(Timeouts { attempt: Duration::MAX, session_ttl: Duration::MAX });
+    client.calls = Calls::new(Timeouts {
+        attempt: Duration::MAX,
+        attempt_min: None,
+        session_ttl: Duration::MAX,
+    });
     let (_, _answered) = client.once();
     client.link();
     assert_eq!(client.sent().len(), 1);

@@ -7,6 +7,7 @@ use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 
 use crate::base::problem::Problem;
+use crate::operations::admin::bottlenecks;
 use crate::runtime::shared::Shared;
 use crate::runtime::status::{Leadership, Pace, Published};
 use crate::types::capacity::MemoryUsage;
@@ -22,11 +23,16 @@ pub(crate) enum LeaderContact {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Diagnosis {
     /// The reported problems, then the derived ones. The other fields are not repeated here.
     pub(crate) problems: Vec<Problem>,
     pub(crate) leader: LeaderContact,
+    /// Whether a quorum's heartbeats arrive, even if late.
+    pub(crate) hears_quorum: bool,
     pub(crate) is_caught_up: bool,
+    /// How far the replica has come, while it has not caught up.
+    pub(crate) catch_up_progress: Option<String>,
     pub(crate) is_stopped: bool,
     /// The hosts of the other members that are unreachable or behind.
     pub(crate) missing: Vec<ReplicaId>,
@@ -68,19 +74,27 @@ impl Diagnosis {
             }
             problems.extend(delay(shared, published, is_overdue));
             add_warnings(published, &mut problems);
+            problems.extend(bottlenecks::problems(published, shared.applied()));
 
             let own = published.status.replica;
             let is_live = |id| progress.live_peers.contains(&id);
             let members = published.membership.members();
             let newest =
                 published.memberships.last().filter(|_| leader != LeaderContact::Connected);
+            let is_heard = |id| id == own || progress.heard_peers.contains(&id);
+            let is_current = progress.pace == Pace::Current
+                && published.snapshots.receiving.is_none()
+                && !shared.is_incomplete();
             Self {
                 problems,
                 leader,
-                is_caught_up: progress.pace == Pace::Current
-                    && published.snapshots.receiving.is_none()
-                    && !shared.is_incomplete()
-                    && !shared.is_unverified(),
+                hears_quorum: published
+                    .memberships
+                    .iter()
+                    .all(|(_, known)| has_quorum(known, is_heard)),
+                is_caught_up: is_current && !shared.is_unverified(),
+                catch_up_progress: (!is_current)
+                    .then(|| bottlenecks::catch_up_progress(published, shared.applied())),
                 is_stopped: false,
                 missing: members
                     .filter(|member| member.id != own && !is_live(member.id))
@@ -105,7 +119,9 @@ impl Diagnosis {
                 "fix the cause and restart this node",
             )],
             leader: LeaderContact::Lost,
+            hears_quorum: false,
             is_caught_up: false,
+            catch_up_progress: None,
             is_stopped: true,
             missing: Vec::new(),
             is_needed: false,
@@ -183,7 +199,10 @@ fn delay(
     } else if progress.pace == Pace::Behind && progress.leaderless_since.is_none() {
         Some(Problem::unready(
             "behind",
-            format!("the state, at {applied}, is more than `request_timeout` behind the log"),
+            format!(
+                "the state is more than `request_timeout` behind the log: {}",
+                bottlenecks::catch_up_progress(published, applied)
+            ),
             "if it does not catch up, check this node's disk, network and CPU, and that a peer has \
              an intact state to copy",
         ))

@@ -287,7 +287,11 @@ impl Handler {
         let status = self.shared.status();
         let membership = self.shared.membership();
         let at = self.shared.published_at();
-        StatusReport::of(self.identity, &status, &membership, at, self.now())
+        let slow_write = self.shared.published(|published| published.progress.slowness.write);
+        StatusReport {
+            slow_write,
+            ..StatusReport::of(self.identity, &status, &membership, at, self.now())
+        }
     }
 
     fn now(&self) -> Time {

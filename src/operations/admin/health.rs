@@ -49,18 +49,9 @@ impl HealthReport {
         let mut report = Self { live: !diagnosis.is_stopped, ..Self::new(Some(replica)) };
         report.add(diagnosis.problems);
         if report.live && diagnosis.leader != LeaderContact::Connected {
-            report.add([Problem::unready(
-                "no_leader",
-                "this node has no contact with a leader",
-                "check that a majority is up and connected. If it is gone for good, see `paxosctl \
-                 recover`",
-            )]);
+            report.add([no_leader(diagnosis.hears_quorum)]);
         } else if report.ready && !diagnosis.is_caught_up {
-            report.add([Problem::unready(
-                "catching_up",
-                "this node is fetching or replaying the log, or awaits its promotion",
-                "wait, and keep the other members running",
-            )]);
+            report.add([catching_up(diagnosis.catch_up_progress.as_deref())]);
         }
 
         if !diagnosis.missing.is_empty() {
@@ -73,6 +64,9 @@ impl HealthReport {
         }
         if diagnosis.is_needed {
             report.mark_needed_by("the cluster");
+        } else if report.live && diagnosis.leader != LeaderContact::Connected {
+            report.can_stop = false;
+            report.needed_because = Some("it knows no leader, and an election may need it".into());
         }
         report
     }
@@ -87,4 +81,36 @@ impl HealthReport {
         self.can_stop = false;
         self.needed_because.get_or_insert(format!("{groups} would have no quorum of live voters"));
     }
+}
+
+fn no_leader(hears_quorum: bool) -> Problem {
+    if hears_quorum {
+        return Problem::unready(
+            "no_leader",
+            "this node has no contact with a leader, although a majority answers",
+            "keep all members running. If it lasts, their health names a slow disk or link",
+        );
+    }
+
+    Problem::unready(
+        "no_leader",
+        "this node has no contact with a leader",
+        "check that a majority is up and connected. If it is gone for good, see `paxosctl recover`",
+    )
+}
+
+fn catching_up(progress: Option<&str>) -> Problem {
+    let Some(progress) = progress else {
+        return Problem::unready(
+            "catching_up",
+            "this node has the log, and awaits its promotion or the leader's confirmation of its state",
+            "keep the other members running. If it lasts, see the leader's health",
+        );
+    };
+
+    Problem::unready(
+        "catching_up",
+        format!("this node is fetching or replaying the log: {progress}"),
+        "keep the other members running. If the figure does not grow, check this node's links",
+    )
 }

@@ -15,6 +15,7 @@
 
 mod alarm;
 mod backups;
+pub(crate) mod bottlenecks;
 mod change;
 mod connection;
 mod copies;

@@ -87,6 +87,14 @@ pub struct StatusReport {
     /// Whether there is disk space for new commands.
     #[serde(with = "plain")]
     pub room: DiskSpace,
+    /// The time of a write to the log, if it is long enough to stretch the timeouts.
+    #[serde(
+        default,
+        rename = "slow_write_ms",
+        skip_serializing_if = "Option::is_none",
+        with = "plain"
+    )]
+    pub slow_write: Option<Duration>,
     /// The number of slots that this leader has proposed and that are not yet chosen.
     pub slots_in_flight: u64,
     /// The size of the values in those slots.
@@ -468,6 +476,7 @@ impl StatusReport {
             connectivity: status.connectivity,
             connected: status.connected_peers.clone(),
             room: node.room,
+            slow_write: None,
             slots_in_flight: status.slots_in_flight as u64,
             bytes_in_flight: status.bytes_in_flight as u64,
             writes_pending: status.writes_pending,

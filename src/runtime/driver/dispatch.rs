@@ -95,6 +95,7 @@ impl Driver {
                     meters.commands_proposed.add(count);
                     meters.batch_commands.record(count);
                     meters.batch_bytes.record(proposal.bytes as u64);
+                    self.timing.on_proposed(slot, now);
                     self.rounds.push_back(Round::of(&proposal, slot, now));
                     self.register(&mut proposal);
                     self.report_slot(proposal.numbers, proposed.slot, proposed.ballot);
@@ -181,6 +182,7 @@ impl Driver {
 
     fn report_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
         if numbers.count > 0 {
+            self.queue.drain.on_proposed(numbers.first, slot);
             self.apply_tx.send(ApplyMsg::SentTo(numbers, Some(ballot)));
             self.apply_tx.send(ApplyMsg::Proposed(numbers, slot));
         }
@@ -400,6 +402,7 @@ impl Driver {
     /// the frames are never resent.
     pub(super) fn on_link_lost(&mut self, peer: ReplicaId) {
         self.backlog.on_down(peer, &self.shared.meters);
+        self.in_transit.remove(&peer);
         // A slow peer may now be needed for a quorum.
         self.discard_committed_accepts();
         self.reads.abandon_request_if(|leader| leader == peer);
@@ -474,6 +477,14 @@ impl Driver {
         if let Some(ballot) = self.failover.take_due(now) {
             self.forwarder.depose(ballot);
             self.apply_tx.send(ApplyMsg::Deposed(ballot));
+        }
+    }
+
+    /// Rejects the commands that the queue has dropped because they could not finish in time.
+    pub(super) fn reject_late(&mut self) {
+        while let Some(waiting) = self.queue.pop_late() {
+            self.shared.meters.requests_busy.add(1);
+            self.shared.reject(waiting, ClientError::Rejected(Rejection::Busy));
         }
     }
 

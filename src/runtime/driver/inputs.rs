@@ -113,6 +113,7 @@ impl Driver {
                         Ok(ref message) if self.distrusts(from, message) => {}
                         Ok(ref message) => {
                             self.record_heartbeat(from, message, now);
+                            self.time_answer(from, message, now);
                             self.note_peer_needs(from, message, now);
                             self.trace(now, || Event::Received { from, packet: packet(message) });
                             self.replica.handle_message(from, message, now);
@@ -148,10 +149,7 @@ impl Driver {
                     self.on_link_lost(peer);
                     self.snapshots.on_down(peer);
                 }
-                TransportEvent::Refused { peer, reason } => {
-                    let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
-                    tracing::warn!(replica, peer, reason, "link refused");
-                }
+                TransportEvent::Refused { peer, reason } => self.on_link_refused(peer, reason, now),
                 TransportEvent::Drained { peer, lane } => self.backlog.on_drained(peer, lane),
             }
         }

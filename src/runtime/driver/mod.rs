@@ -33,6 +33,7 @@ mod quiescence;
 mod reads;
 mod reconfigure;
 mod records;
+mod refusals;
 mod repair;
 mod returning_clients;
 mod send;
@@ -46,6 +47,7 @@ mod snapshot_turns;
 mod start;
 mod supervisor;
 mod timers;
+mod timing;
 mod transfer;
 mod upgrade;
 mod verification;
@@ -83,9 +85,11 @@ use crate::runtime::driver::progress::ProgressTracker;
 use crate::runtime::driver::quiescence::Hosted;
 use crate::runtime::driver::reconfigure::Changes;
 use crate::runtime::driver::records::RecordSchedule;
+use crate::runtime::driver::refusals::Refusal;
 use crate::runtime::driver::repair::Repair;
 use crate::runtime::driver::snapshot_state::Snapshots;
 use crate::runtime::driver::snapshot_turns::Turns;
+use crate::runtime::driver::timing::Timing;
 use crate::runtime::driver::transfer::Transfers;
 use crate::runtime::driver::upgrade::Releases;
 use crate::runtime::history::HistoryCheck;
@@ -98,6 +102,7 @@ use crate::runtime::pipeline::reads::Reads;
 use crate::runtime::shared::Shared;
 use crate::runtime::switch::GroupLink;
 use crate::runtime::wire::backlog::Backlog;
+use crate::runtime::wire::in_transit::InTransit;
 use crate::runtime::worker::journal::{Job, Journal, WriteTracker};
 use crate::types::error::StopReason;
 use crate::types::options::NodeOptions;
@@ -111,14 +116,19 @@ pub(crate) struct Driver {
     /// This node's incarnation.
     incarnation: Incarnation,
     client_id_of: fn(ReplicaId, Incarnation) -> ClientId,
+    /// The settings, with the timeouts that `timing` has put into effect.
     config: Config,
     options: NodeOptions,
+    timing: Timing,
+    /// The last link that the transport refused.
+    refusal: Option<Refusal>,
     clock: Arc<dyn Clock>,
     clock_watch: ClockWatch,
     random: u64,
     shared: Arc<Shared>,
     transport: Box<dyn Transport>,
     backlog: Backlog,
+    in_transit: BTreeMap<ReplicaId, InTransit>,
     commit_delay: CommitDelay,
     snapshot_requests: Vec<snapshot_requests::HeldSnapshotRequest>,
     journal: Journal,
@@ -330,6 +340,7 @@ impl Driver {
         self.on_worker_events(now);
         self.flush_backlog(now);
         self.on_applied(now);
+        self.queue.drain.on_applied(self.shared.applied());
         self.queue.measure(now);
 
         let count = self.intake.requests.len() as u64;
@@ -338,6 +349,7 @@ impl Driver {
         self.take_requests(now);
 
         if self.timers_due().is_some_and(|at| at <= now) {
+            self.stretch_timeouts(now);
             self.check_fitness(now);
             self.hold_promotions(now);
             self.replica.handle_timeout(now);
@@ -363,6 +375,7 @@ impl Driver {
             }
         }
 
+        self.reject_late();
         self.flush_commit(now);
         self.settle_transfer(now);
         self.update_transport_members();

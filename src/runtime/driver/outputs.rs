@@ -146,6 +146,10 @@ impl Driver {
             self.refuse_read_index_requests(peer_reads);
         }
 
+        self.timing.on_leader_change();
+        self.queue.drain.on_leader_change();
+        // Under a new ballot, the same slots are new proposals.
+        self.in_transit.values_mut().for_each(|in_transit| in_transit.forget_through(Slot::MAX));
         self.leads = leads;
         self.leader = leader;
         self.history.restart(self.replica.committed());

@@ -127,6 +127,22 @@ impl Driver {
             pace: self.progress.own.pace,
             leaderless_since: self.progress.leaderless_since,
             is_disk_stalled: self.disk.is_stalled(),
+            slowness: self.timing.slowness(),
+            overload: self.queue.drain.overload(now),
+            refusal: self.lasting_refusal(status, now),
+            heard_peers: self
+                .replica
+                .peers()
+                .iter()
+                .copied()
+                .filter(|id| self.replica.hears(*id))
+                .collect(),
+            known_committed: self
+                .progress
+                .peers
+                .values()
+                .map(|peer| peer.committed)
+                .fold(status.committed, Slot::max),
             live_peers,
             stall: self.measure_stall(status, now),
         }

@@ -174,6 +174,9 @@ impl Driver {
         let host =
             hosted.link.look(peers, slowdown.is_busy, |peer, reach| reaches.push((peer, reach)));
 
+        let round_trips = reaches.iter().map(|(peer, reach)| (reach.round_trip, *peer));
+        self.timing.farthest = round_trips.max();
+
         for (peer, reach) in reaches {
             if find_agreement(agreements, peer).is_none() {
                 agreements.push((peer, Agreement::default()));

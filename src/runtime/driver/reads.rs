@@ -103,7 +103,9 @@ impl Driver {
             self.quorum_reads.assign_ticket(ticket);
         }
 
-        self.reads.tend(now);
+        if let Some((leader, sequence)) = self.reads.take_overdue(now) {
+            self.ask_for_read_index(leader, sequence, now);
+        }
         if !self.history.is_verified() {
             return;
         }
@@ -127,6 +129,10 @@ impl Driver {
         }
 
         let sequence = self.reads.begin_request(leader, now);
+        self.ask_for_read_index(leader, sequence, now);
+    }
+
+    fn ask_for_read_index(&mut self, leader: ReplicaId, sequence: u64, now: Time) {
         self.shared.meters.read_points_asked.add(1);
 
         let frame = HostFrame::AskPoint { origin: self.incarnation, sequence };

@@ -6,11 +6,12 @@
 //!   frames wait in the backlog, which the core's flow control limits (protocol.md, F1).
 //! - A follower forwards only while the log lane to the leader has room.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::borrow::Cow;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::message::{Body, Message};
 use paxos_core::output::{Recipients, Role};
 use paxos_core::port::{Frame, Sent};
@@ -19,14 +20,34 @@ use paxos_core::trace::{Delivery, Event};
 use crate::runtime::driver::{Driver, packet};
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::backlog::Outgoing;
+use crate::runtime::wire::in_transit::LARGE_BYTES;
 use crate::runtime::wire::router;
+
+/// Returns the slots whose values a message carries to a voter or a learner.
+fn slots_in(message: &Message) -> Option<RangeInclusive<Slot>> {
+    let (first, count) = if let Body::Accept(accept) = &message.body {
+        (accept.first, accept.values.len())
+    } else if let Body::Fetched(fetched) = &message.body {
+        (fetched.first, fetched.values.len())
+    } else {
+        return None;
+    };
+    Some(first..=first.plus(count as u64).previous())
+}
 
 impl Driver {
     /// Sends one of the replica's messages.
     pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
+        if let Body::Heartbeat(heartbeat) = &message.body
+            && self.hosted.is_none()
+        {
+            self.time_heartbeat(heartbeat, now);
+        }
+
         match to {
             Recipients::One(peer) => {
-                if matches!(message.body, Body::Fetch(_)) {
+                if let Body::Fetch(fetch) = &message.body {
+                    self.timing.on_fetch(fetch.from, now);
                     self.prepare_to_learn_from(peer);
                 }
                 self.send_one(peer, message, now);
@@ -77,11 +98,19 @@ impl Driver {
     }
 
     fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
-        let last_slot = if let Body::Accept(accept) = &message.body {
-            Some(accept.first.plus(accept.values.len() as u64).previous())
-        } else {
-            None
-        };
+        if let Some(slots) = slots_in(message).filter(|_| frame.len() >= LARGE_BYTES)
+            && self.incarnations.contains_key(&to)
+            && !self.in_transit.entry(to).or_default().admit(slots, frame.len(), now)
+        {
+            return self.trace(now, || Event::Sent {
+                to,
+                delivery: Delivery::Full,
+                packet: packet(message),
+            });
+        }
+
+        let is_accept = matches!(message.body, Body::Accept(_));
+        let last_slot = slots_in(message).filter(|_| is_accept).map(|slots| *slots.end());
         let delivery = match self.send_frame_to(to, Outgoing { frame, last_slot }) {
             Sent::Queued => Delivery::Sent,
             Sent::Down => Delivery::Cut,
@@ -127,16 +156,28 @@ impl Driver {
     pub(super) fn discard_committed_accepts(&mut self) {
         let committed = self.replica.committed();
         self.backlog.discard_accepts(|_, last_slot| last_slot <= committed);
+        self.in_transit.values_mut().for_each(|in_transit| in_transit.forget_through(committed));
     }
 
     /// Notes what a peer's message says about the frames that it still needs.
     pub(super) fn note_peer_needs(&mut self, from: ReplicaId, message: &Message, now: Time) {
-        if let Body::Heartbeat(heartbeat) = &message.body {
+        let reached = if let Body::Accepted(accepted) = &message.body {
+            accepted.last
+        } else if let Body::Heartbeat(heartbeat) = &message.body {
             self.backlog.on_committed(from, heartbeat.committed);
+            heartbeat.committed
         } else if let Body::Fetch(fetch) = &message.body {
             self.backlog.on_committed(from, fetch.from.previous());
-        } else if let Body::Survey(_) = message.body {
-            self.commit_delay.on_peer_request(now);
+            fetch.from.previous()
+        } else {
+            if let Body::Survey(_) = message.body {
+                self.commit_delay.on_peer_request(now);
+            }
+            return;
+        };
+
+        if let Some(in_transit) = self.in_transit.get_mut(&from) {
+            in_transit.on_reached(reached, now);
         }
     }
 

@@ -550,7 +550,9 @@ impl Driver {
         let is_requested =
             !snapshots.maker.next.is_empty() && applied >= snapshots.maker.next_includes;
         let is_due = !is_requested
-            && snapshots.is_due(applied, &self.options, now)
+            && (snapshots.is_due(applied, &self.options, now)
+                || applied >= snapshots.included
+                    && snapshots.has_shrunk(&self.shared.state_size, now))
             && self.shared.replay_objection().is_none();
         if !(is_requested || is_due && self.has_snapshot_turn(now)) {
             return;

@@ -27,6 +27,7 @@ use crate::runtime::snapshot::rate_limit::SharedRate;
 use crate::runtime::snapshot::receive::Receiver;
 use crate::runtime::snapshot::retry::Retry;
 use crate::runtime::snapshot::send::Senders;
+use crate::runtime::snapshot::shrinking::{Shrinking, StateSize};
 use crate::runtime::snapshot::status::{SnapshotInfo, SnapshotStatus};
 use crate::types::error::MakeSnapshotError;
 use crate::types::metrics::Meters;
@@ -160,6 +161,7 @@ pub(super) struct Snapshots {
     pub(super) incoming: Incoming,
     pub(super) views: Views,
     pub(super) log: LogBytes,
+    shrinking: Shrinking,
     pub(super) trimmed: Slot,
     /// The last applied slot that the log lost to damage.
     pub(super) lost_slot: Slot,
@@ -229,6 +231,7 @@ impl Snapshots {
             incoming: Incoming::new(init.streams && init.mark.is_some()),
             views: Views::new(init.streams, patience),
             log: LogBytes::recalled(&init.weights),
+            shrinking: Shrinking::default(),
             trimmed: init.trimmed,
             lost_slot: init.lost_slot,
             applied_at_receive_start: None,
@@ -412,6 +415,19 @@ impl Snapshots {
             .map(needed)
             .map_or(tail, |lowest_peer_prefix| lowest_peer_prefix.min(tail))
             .min(newest.slot)
+    }
+
+    /// Returns whether to make a snapshot because the state has become much smaller than the last.
+    pub(super) fn has_shrunk(&mut self, size: &StateSize, now: Time) -> bool {
+        let is_free = self.senders.lowest().is_none() && self.receiver.status().is_none();
+        self.known.last().is_some_and(|newest| self.shrinking.is_due(newest, size))
+            && is_free
+            && self.maker.retry.is_due(now)
+    }
+
+    /// Sets the time after which a request to the sender of a snapshot is repeated.
+    pub(super) fn set_patience(&mut self, patience: Duration) {
+        self.receiver.set_patience(patience);
     }
 
     /// Returns the snapshots in the store, oldest first.

@@ -25,6 +25,7 @@ use crate::runtime::driver::reconfigure::Changes;
 use crate::runtime::driver::repair::Repair;
 use crate::runtime::driver::snapshot_state::{SnapshotInit, Snapshots};
 use crate::runtime::driver::snapshot_turns::Turns;
+use crate::runtime::driver::timing::Timing;
 use crate::runtime::driver::transfer::Transfers;
 use crate::runtime::driver::upgrade::Releases;
 use crate::runtime::driver::{Driver, Intake, Stage, Timer};
@@ -92,8 +93,11 @@ impl Driver {
             snapshots: Snapshots::new(snapshots, &options, election_timeout, now),
             peer_configs: PeerConfigs::new(own_config),
             backlog: Backlog::new(backlog_bytes_max(&config)),
+            in_transit: BTreeMap::new(),
             commit_delay: CommitDelay::default(),
             snapshot_requests: Vec::new(),
+            timing: Timing::new(&config, &options),
+            refusal: None,
             config,
             options,
             random: clock.seed() | 1, // Xorshift never leaves zero.

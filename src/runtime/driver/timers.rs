@@ -42,7 +42,7 @@ impl Driver {
 
         self.timer.swept_at = now;
         self.expire(now);
-        if let Some(waited) = self.disk.overdue(now, self.config.disk_stall) {
+        if let Some(waited) = self.disk.overdue(now, self.timing.disk_stall()) {
             tracing::warn!(
                 replica = self.id.number(),
                 ?waited,

@@ -16,7 +16,7 @@ use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::base::clock::Clock;
-use crate::runtime::pipeline::delay_limit::DelayLimit;
+use crate::runtime::pipeline::delay_limit::{DelayLimit, REQUESTS};
 
 /// The number of buckets. Clients whose numbers differ by a multiple of it share one.
 pub(crate) const BUCKETS: usize = 256;
@@ -72,6 +72,8 @@ pub(crate) struct Admission {
     delay: OnceLock<Delay>,
     held: AtomicUsize,
     accounts: Vec<Account>,
+    /// The sum of the accounts' completed bytes.
+    completed_bytes: AtomicU64,
     is_awaited: AtomicBool,
 }
 
@@ -84,6 +86,7 @@ impl Admission {
             delay: OnceLock::new(),
             held: AtomicUsize::new(0),
             accounts,
+            completed_bytes: AtomicU64::new(0),
             is_awaited: AtomicBool::new(false),
         }
     }
@@ -92,7 +95,8 @@ impl Admission {
     pub(crate) fn limit_delay(&self, delay_max: Option<Duration>, clock: &Arc<dyn Clock>) {
         let Some(delay_max) = delay_max else { return };
         let clock = Arc::clone(clock);
-        self.delay.get_or_init(|| Delay { limit: Mutex::new(DelayLimit::new(delay_max)), clock });
+        let limit = Mutex::new(DelayLimit::new(delay_max, REQUESTS));
+        self.delay.get_or_init(|| Delay { limit, clock });
     }
 
     /// Returns whether a client that has `own` of the `held` permits may take another.
@@ -151,6 +155,12 @@ impl Admission {
     /// Counts in-flight bytes as completed.
     pub(crate) fn complete_bytes(&self, bucket: ClientBucket, bytes: u64) {
         self.accounts[bucket.index()].completed_bytes.fetch_add(bytes, Ordering::SeqCst);
+        self.completed_bytes.fetch_add(bytes, Ordering::SeqCst);
+    }
+
+    /// Returns the total of completed bytes of all buckets.
+    pub(crate) fn all_completed_bytes(&self) -> u64 {
+        self.completed_bytes.load(Ordering::SeqCst)
     }
 
     /// Returns a bucket's total of completed bytes.

@@ -22,6 +22,10 @@ impl Failover {
         Self { grace, highest: None, due: None }
     }
 
+    pub(crate) fn set_grace(&mut self, grace: Duration) {
+        self.grace = grace;
+    }
+
     /// Records a leader. Further changes do not extend a grace period that has begun.
     pub(crate) fn on_leader(&mut self, ballot: Ballot, now: Time) {
         if self.highest.is_some_and(|highest| highest < ballot) {

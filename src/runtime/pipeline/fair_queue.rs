@@ -66,9 +66,9 @@ impl<T> FairQueue<T> {
         self.paused.extend(self.turns.pop_front());
     }
 
-    /// Returns the paused buckets.
-    pub(crate) fn paused(&self) -> &[usize] {
-        &self.paused
+    /// Returns whether an owner's bucket has items.
+    pub(crate) fn has(&self, owner: u64) -> bool {
+        self.buckets.get((owner % BUCKETS as u64) as usize).is_some_and(|items| !items.is_empty())
     }
 
     /// Resumes the paused buckets, ahead of the others.
@@ -183,7 +183,7 @@ mod tests {
         fair.pause();
         assert_eq!((fair.pop(), fair.turn()), (Some(20), Some(3)));
         fair.pause();
-        assert_eq!((fair.paused(), fair.len()), (&[1, 3][..], 4));
+        assert_eq!((&fair.paused[..], fair.len()), (&[1, 3][..], 4));
 
         // An item pushed to a paused bucket is not lost.
         fair.push(3, 31);
@@ -191,7 +191,7 @@ mod tests {
 
         fair.resume_all();
         assert_eq!(drain(&mut fair), [10, 30, 11, 31]);
-        assert!(fair.is_empty() && fair.paused().is_empty());
+        assert!(fair.is_empty() && fair.paused.is_empty());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 mod delay_limit;
+pub(crate) mod drain;
 pub(crate) mod failover;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;

@@ -8,6 +8,7 @@
 //! - A command that needs the session waits until it is open.
 //! - Joining commands into a run changes neither their order nor how many fit in a batch.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use paxos_core::ids::{ClientId, Incarnation, ReplicaId, RequestNumber, Time};
 use paxos_core::value::{Batch, Command, CommandKind};
 
 use crate::runtime::pipeline::admission::{Admission, ClientBucket, Load};
+use crate::runtime::pipeline::drain::Drain;
 use crate::runtime::pipeline::fair_queue::FairQueue;
 use crate::runtime::pipeline::reply::Waiter;
 use crate::runtime::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
@@ -201,6 +203,10 @@ pub(crate) struct Queue {
     next_number: u64,
     session: OwnSession,
     pending: FairQueue<Pending>,
+    pending_bytes: usize,
+    /// Commands that could not finish by their deadline.
+    late: Vec<Waiting>,
+    pub(crate) drain: Drain,
     /// Retries whose session has been lost.
     orphaned: Vec<Waiting>,
     returned: VecDeque<PendingBatch>,
@@ -225,6 +231,9 @@ impl Queue {
             next_number: 1,
             session,
             pending: FairQueue::new(),
+            pending_bytes: 0,
+            late: Vec::new(),
+            drain: Drain::new(),
             orphaned: Vec::new(),
             returned: VecDeque::new(),
             forwarded: FairQueue::new(),
@@ -237,6 +246,16 @@ impl Queue {
     /// Keeps later runs small enough for a batch of `bytes_max`.
     pub(crate) fn limit_runs(&mut self, bytes_max: usize) {
         self.peers_bytes_max = bytes_max;
+    }
+
+    /// Sets the time after which the session is requested again.
+    pub(crate) fn set_open_timeout(&mut self, timeout: Duration) {
+        self.session.open_timeout = timeout;
+    }
+
+    /// Removes a command that was dropped because it could not finish by its deadline.
+    pub(crate) fn pop_late(&mut self) -> Option<Waiting> {
+        self.late.pop()
     }
 
     /// Returns the number of requests not yet numbered.
@@ -275,7 +294,26 @@ impl Queue {
             let retries = self.take_if(|tag| tag.retried().is_some());
             self.orphaned.extend(retries);
         }
+
+        let bytes = waiting.load.bytes as usize;
+        let ahead = self.bytes_ahead_of(waiting.load.bucket);
+        if tag.retried().is_none() && self.drain.is_too_late(ahead + bytes, waiting.deadline, now) {
+            self.late.push(waiting);
+            return;
+        }
+
+        self.pending_bytes += bytes;
         self.pending.push(bucket as u64, Pending { tag, payload, waiting });
+    }
+
+    /// Estimates the queued bytes that go before a client's next command. Clients take turns, so one
+    /// with nothing queued waits for one command of each other.
+    #[inline]
+    fn bytes_ahead_of(&self, bucket: ClientBucket) -> usize {
+        if !self.drain.is_saturated() || self.pending.has(bucket.index() as u64) {
+            return self.pending_bytes;
+        }
+        self.pending_bytes / self.pending.len().max(1) * self.pending.owners()
     }
 
     /// Removes the retries whose session has been lost.
@@ -308,8 +346,15 @@ impl Queue {
     }
 
     fn take_if(&mut self, is_selected: impl Fn(&SessionTag) -> bool) -> Vec<Waiting> {
-        let taken = self.pending.take_if(|pending| is_selected(&pending.tag));
-        taken.into_iter().map(|pending| pending.waiting).collect()
+        self.remove_if(|pending| is_selected(&pending.tag))
+    }
+
+    fn remove_if(&mut self, is_selected: impl Fn(&Pending) -> bool) -> Vec<Waiting> {
+        let taken = self.pending.take_if(is_selected);
+        let waiters: Vec<_> = taken.into_iter().map(|pending| pending.waiting).collect();
+        self.pending_bytes -=
+            waiters.iter().map(|waiting| waiting.load.bytes as usize).sum::<usize>();
+        waiters
     }
 
     pub(crate) fn push_forwarded(&mut self, forwarded: Forwarded, batch: Batch, now: Time) {
@@ -368,8 +413,9 @@ impl Queue {
         self.next_up_to(bytes.min(bytes_max).min(self.bytes_max), now)
     }
 
-    /// Adapts the in-flight window if a measured round has ended.
+    /// Adapts the limits on in-flight bytes if a measured round has ended.
     pub(crate) fn measure(&mut self, now: Time) {
+        self.drain.on_answered(self.window.admission().all_completed_bytes(), now);
         self.window.measure(now);
     }
 
@@ -473,6 +519,7 @@ impl Queue {
         }
 
         self.pending.resume_all();
+        self.drain.on_batch(first, now);
         PendingBatch {
             bytes: BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>(),
             commands,
@@ -490,6 +537,8 @@ impl Queue {
         let pending = self.pending.pop().expect("the front was just seen");
         let Load { bucket, bytes } = pending.waiting.load;
         self.window.take(Owner::client(bucket.index()), bytes as usize, assembly.now);
+        self.pending_bytes -= bytes as usize;
+        self.drain.on_sent(bytes as usize, pending.waiting.deadline);
         assembly.bytes_left = assembly.bytes_left.saturating_sub(len);
         assembly.run_bytes_left = assembly.run_bytes_left.saturating_sub(len);
         assembly.deadline = assembly.deadline.max(pending.waiting.deadline);
@@ -544,18 +593,30 @@ impl Queue {
     }
 
     /// Passes the turn to the next client whose window has room for its command, pausing the
-    /// others. Returns whether there is one.
+    /// others. Returns whether there is one. Drops the commands on the way that are too late.
     fn has_turn(&mut self, assembly: &mut Assembly) -> bool {
         loop {
             while let (Some(bucket), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let bytes = next.waiting.load.bytes as usize;
-                if self.window.has_room(Owner::client(bucket), bytes, assembly.now) {
-                    return true;
+                let deadline = next.waiting.deadline;
+                if !self.drain.has_room(assembly.now) {
+                    break;
                 }
-                self.pending.pause();
+
+                if deadline <= assembly.now
+                    || next.tag.retried().is_none()
+                        && self.drain.is_too_late(bytes, deadline, assembly.now)
+                {
+                    self.pending_bytes -= bytes;
+                    self.late.extend(self.pending.pop().map(|pending| pending.waiting));
+                } else if self.window.has_room(Owner::client(bucket), bytes, assembly.now) {
+                    return true;
+                } else {
+                    self.pending.pause();
+                }
             }
 
-            if self.pending.paused().is_empty() || assembly.awaits_reply {
+            if self.pending.is_empty() || assembly.awaits_reply {
                 return false;
             }
 
@@ -563,6 +624,7 @@ impl Queue {
             // once more.
             assembly.awaits_reply = true;
             self.window.admission().wait();
+            self.drain.on_answered(self.window.admission().all_completed_bytes(), assembly.now);
             self.pending.resume_all();
         }
     }
@@ -612,8 +674,7 @@ impl Queue {
     /// Removes timed-out requests: unnumbered waiters, and requeued batches.
     pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting>, Vec<PendingBatch>) {
         // Timeouts differ by client, so arrival order is not deadline order.
-        let expired = self.pending.take_if(|pending| pending.waiting.deadline <= now);
-        let waiters = expired.into_iter().map(|pending| pending.waiting).collect();
+        let waiters = self.remove_if(|pending| pending.waiting.deadline <= now);
         let mut batches = Vec::new();
         for proposal in core::mem::take(&mut self.returned) {
             // Peers still wait for a batch that holds forwarded commands.
@@ -628,8 +689,9 @@ impl Queue {
 
     /// Removes all unnumbered requests.
     pub(crate) fn drain_pending(&mut self) -> Vec<Waiting> {
-        let pending = self.pending.take_all();
-        pending.into_iter().map(|pending| pending.waiting).collect()
+        self.pending_bytes = 0;
+        let pending = self.pending.take_all().into_iter().map(|pending| pending.waiting);
+        pending.chain(self.late.drain(..)).collect()
     }
 
     /// Removes all forwarded commands.

@@ -6,6 +6,7 @@
 //!   incarnation.
 //! - A read that arrives after a request was sent waits for the next request.
 //! - A read is retried until it times out, since it changes nothing.
+//! - A repeated request keeps its number, so a reply counts however long it takes.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -30,6 +31,8 @@ struct IndexRequest {
     leader: ReplicaId,
     sequence: u64,
     asked_at: Time,
+    /// The time at which it was last sent.
+    sent_at: Time,
     waiting: Vec<Waiting>,
 }
 
@@ -55,7 +58,7 @@ pub(crate) struct Reads {
     tickets: VecDeque<(ReadTicket, Ticketed)>,
     request: Option<IndexRequest>,
     sequence: u64,
-    /// The timeout of a request to the leader.
+    /// The time after which a request to the leader is repeated.
     timeout: Duration,
     /// The end of the backoff after a refusal.
     retry_at: Time,
@@ -134,7 +137,8 @@ impl Reads {
         self.sequence += 1;
         let sequence = self.sequence;
         let waiting = core::mem::take(&mut self.pending);
-        self.request = Some(IndexRequest { leader, sequence, asked_at: now, waiting });
+        self.request =
+            Some(IndexRequest { leader, sequence, asked_at: now, sent_at: now, waiting });
         sequence
     }
 
@@ -181,20 +185,28 @@ impl Reads {
         }
     }
 
-    /// Returns when the outstanding request times out, or the next may be sent.
+    /// Returns when the outstanding request is repeated, or the next may be sent.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         match &self.request {
-            Some(request) => Some(request.asked_at.after(self.timeout)),
+            Some(request) => Some(request.sent_at.after(self.timeout)),
             None => (!self.pending.is_empty()).then_some(self.retry_at),
         }
     }
 
-    /// Abandons the outstanding request if it has timed out.
-    pub(crate) fn tend(&mut self, now: Time) {
-        let is_expired = |request: &IndexRequest| now.since(request.asked_at) >= self.timeout;
-        if self.request.as_ref().is_some_and(is_expired) {
-            self.abandon_request();
+    /// Returns the leader and number of the outstanding request, if it is time to repeat it. A
+    /// request whose reads have all timed out is dropped instead.
+    pub(crate) fn take_overdue(&mut self, now: Time) -> Option<(ReplicaId, u64)> {
+        let request = self.request.as_mut()?;
+        if now.since(request.sent_at) < self.timeout {
+            return None;
         }
+        if request.waiting.is_empty() {
+            self.request = None;
+            return None;
+        }
+
+        request.sent_at = now;
+        Some((request.leader, request.sequence))
     }
 
     /// Returns the reads of the tickets up to `through`, which now have a read index.
@@ -306,7 +318,7 @@ mod tests {
         reads.push(waiting(3, 1000));
         assert!(!reads.is_request_due(at(5)), "one request at a time");
         assert_eq!(reads.wake_at(), Some(at(105)));
-        reads.tend(at(105));
+        reads.abandon_request();
 
         let second = reads.begin_request(LEADER, at(105));
         assert_ne!(first, second);
@@ -325,6 +337,20 @@ mod tests {
             None,
             "the read index is too old"
         );
+    }
+
+    #[test]
+    fn late_reply_resolves_the_reads_that_began_before_the_first_request() {
+        let mut reads = reads(&[1]);
+        let sequence = reads.begin_request(LEADER, at(0));
+        reads.push(waiting(2, 1000));
+
+        assert_eq!(reads.take_overdue(at(99)), None);
+        assert_eq!(reads.take_overdue(at(100)), Some((LEADER, sequence)));
+        assert_eq!(reads.wake_at(), Some(at(200)));
+
+        assert_eq!(names(reads.answered(LEADER, sequence, Slot::new(9))), [1]);
+        assert_eq!(reads.recent(Duration::from_nanos(149), at(150)), None);
     }
 
     fn peer_read(peer: u16, sequence: u64) -> PeerRead {

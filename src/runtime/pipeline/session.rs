@@ -141,7 +141,7 @@ pub(crate) struct OwnSession {
     client: ClientId,
     ttl: SessionTtl,
     /// The timeout of an attempt to open the session.
-    open_timeout: Duration,
+    pub(crate) open_timeout: Duration,
     /// The number of sessions that this incarnation has lost.
     count: u32,
     open: Option<SessionId>,

@@ -10,6 +10,7 @@ pub(crate) mod rate_limit;
 pub(crate) mod receive;
 pub(crate) mod retry;
 pub(crate) mod send;
+pub(crate) mod shrinking;
 pub(crate) mod status;
 pub(crate) mod view;
 

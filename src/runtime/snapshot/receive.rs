@@ -25,6 +25,7 @@ use crate::runtime::snapshot::frame::{Name, SnapshotFrame};
 use crate::runtime::snapshot::rate_limit::{RateLimiter, SharedRate};
 use crate::runtime::snapshot::retry::Retry;
 use crate::runtime::snapshot::status::Receiving;
+use crate::types::options::timeouts::STRETCH_MAX;
 
 /// Maximum chunks in flight. Several keep the link busy while one is being written.
 const CHUNKS_MAX: usize = 4;
@@ -92,6 +93,8 @@ struct Pulling {
     /// Chunks received but not yet passed to the store, by offset.
     early: BTreeMap<u64, Bytes>,
     heard: Time,
+    /// When a chunk was last requested while none was in flight.
+    busy_since: Time,
     /// The fallback peer that was asked because `from` stopped responding.
     other: Option<ReplicaId>,
 }
@@ -111,6 +114,8 @@ pub(crate) struct Receiver {
     preparer: Option<(ReplicaId, Time)>,
     chunk_bytes: usize,
     patience: Duration,
+    /// The time that the last chunk took, after its request or the chunk before it.
+    chunk_gap: Duration,
     pace: RateLimiter,
     /// Whether the state machine has committed slots left to apply.
     is_applying: bool,
@@ -129,11 +134,23 @@ impl Receiver {
             preparer: None,
             chunk_bytes,
             patience,
+            chunk_gap: Duration::ZERO,
             pace: RateLimiter::new(bytes_per_second),
             is_applying: false,
             retry: Retry::new(patience),
             acts: Vec::new(),
         }
+    }
+
+    pub(crate) fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
+    }
+
+    /// Returns the time without a chunk after which a request is repeated. A slow link gets longer,
+    /// because duplicates would take its whole rate.
+    fn chunk_patience(&self) -> Duration {
+        let longest = self.patience * STRETCH_MAX;
+        (self.chunk_gap * 2).clamp(self.patience, longest)
     }
 
     /// Also applies a rate limit that other groups share.
@@ -159,7 +176,7 @@ impl Receiver {
         }
 
         let from = self.preparer(now).unwrap_or(from);
-        let silence = self.patience * SILENCES;
+        let silence = self.chunk_patience() * SILENCES;
         match &mut self.state {
             State::Idle if self.retry.is_due(now) => {}
             State::Asking { from: silent, until, .. } if *until <= now => {
@@ -308,6 +325,7 @@ impl Receiver {
             on_way: BTreeMap::new(),
             early: BTreeMap::new(),
             heard: now,
+            busy_since: now,
             other: None,
         });
         self.write();
@@ -340,6 +358,13 @@ impl Receiver {
             pulling.on_way.insert(offset + bytes.len() as u64, rest);
         }
 
+        // The later chunks are queued behind this one, so their wait starts over.
+        for (_, asked) in pulling.on_way.range_mut(offset + expected as u64..).map(|(_, sent)| sent)
+        {
+            *asked = now;
+        }
+
+        self.chunk_gap = now.since(pulling.heard.max(pulling.busy_since));
         pulling.early.insert(offset, bytes);
         pulling.heard = now;
         self.write();
@@ -369,7 +394,7 @@ impl Receiver {
 
     /// Retries timed-out requests and requests further chunks.
     fn pull(&mut self, now: Time) {
-        let patience = self.patience;
+        let patience = self.chunk_patience();
         let chunk_bytes_max = if self.streamed.is_some() { CHUNK_BYTES_MAX } else { usize::MAX };
         let chunk_bytes = self.chunk_bytes.min(chunk_bytes_max);
         let weight = if self.is_applying { WEIGHT_BESIDE_LOG } else { 1 };
@@ -401,6 +426,9 @@ impl Receiver {
             let len = left.min(chunk_bytes as u64) as usize;
             if !self.pace.book(len * weight, now) {
                 break;
+            }
+            if pulling.on_way.is_empty() {
+                pulling.busy_since = now;
             }
             pulling.on_way.insert(pulling.asked, (len, now));
             ask(pulling.asked, len);
@@ -497,7 +525,8 @@ impl Receiver {
         }
 
         let State::Pulling(pulling) = &self.state else { return None };
-        let again = pulling.on_way.values().map(|(_, asked)| asked.after(self.patience)).min();
+        let patience = self.chunk_patience();
+        let again = pulling.on_way.values().map(|(_, asked)| asked.after(patience)).min();
         let more = pulling.asked < pulling.meta.bytes
             && pulling.on_way.len() + pulling.early.len() < CHUNKS_MAX;
         let next = more.then(|| self.pace.free_at());
@@ -514,7 +543,7 @@ impl Receiver {
     /// Returns whether the sender has stopped answering, and no other peer is making an image.
     pub(crate) fn is_stalled(&self, now: Time) -> bool {
         let State::Pulling(pulling) = &self.state else { return false };
-        now.since(pulling.heard) >= self.patience * SILENCES && self.preparer(now).is_none()
+        now.since(pulling.heard) >= self.chunk_patience() * SILENCES && self.preparer(now).is_none()
     }
 
     /// Returns the progress of the download, if there is one.

@@ -44,6 +44,7 @@ use tokio::sync::oneshot;
 
 use self::state::State;
 use crate::base::clock::Clock;
+use crate::base::delay::SharedDelay;
 use crate::runtime::wire::liveness::Liveness;
 
 /// The transport is not polled while this many received bytes wait for their groups.
@@ -54,6 +55,8 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct SwitchOptions {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) election_timeout: Duration,
+    /// Whether `election_timeout` holds however long a round trip takes.
+    pub(crate) is_timeout_fixed: bool,
     /// The number of groups that may be starting, or reacting to a change of peers, at once.
     pub(crate) waking_max: usize,
     /// The number of busy groups for each unit of the host's stretch.
@@ -88,6 +91,11 @@ impl Switch {
         options: SwitchOptions,
     ) -> Self {
         Self(Arc::new(Mutex::new(State::new(transport, incarnation, clock, options))))
+    }
+
+    /// Makes the switch watch the time of the host's writes too.
+    pub(crate) fn watch_writes(&self, write_time: Arc<SharedDelay>) {
+        self.lock().write_time = write_time;
     }
 
     /// Starts the transport, unless that was done. The first group to start does it too.

@@ -259,6 +259,7 @@ impl GroupLink {
                     epoch: running.and_then(|liveness| liveness.epoch(now)),
                     alive: liveness.and_then(|of| Some((peer.incarnation, of.alive_at(now)?))),
                     stretch: liveness.map_or(0, Liveness::stretch),
+                    round_trip: liveness.map(|of| of.round_trip(now)).unwrap_or_default(),
                 }
             });
             report(id, reach.unwrap_or_default());

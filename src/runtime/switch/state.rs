@@ -11,6 +11,7 @@ use paxos_core::membership::Member;
 use paxos_core::port::{Channel, Format, Frame, Released, Transport, TransportEvent};
 
 use crate::base::clock::{Alarm, Clock};
+use crate::base::delay::SharedDelay;
 use crate::runtime::switch::calls::Calls;
 use crate::runtime::switch::lanes::Lanes;
 use crate::runtime::switch::pacer::Pacer;
@@ -23,6 +24,7 @@ use crate::runtime::wire::stretch::Stretch;
 use crate::runtime::wire::switch_frame::{
     HostHeartbeat, Stopped, SwitchFrame, announced_host, announces_stretches, group_of,
 };
+use crate::types::options::timeouts::Delays;
 
 /// The number of events routed before other tasks get the lock and the thread.
 const EVENTS_MAX: usize = 256;
@@ -69,6 +71,10 @@ pub(super) struct State {
     /// The number of busy routes.
     pub(super) busy: usize,
     pub(super) stretch: Stretch,
+    /// The time of the journal's writes.
+    pub(super) write_time: Arc<SharedDelay>,
+    /// The factors that the round trips and the writes called for at the last heartbeat. Rule E15.
+    timeout_stretches: [u32; 2],
     /// Whether the drivers are in a round, whose small frames wait for its end.
     pub(super) is_in_round: bool,
     pub(super) is_draining: bool,
@@ -110,6 +116,8 @@ impl State {
             quiescent: 0,
             busy: 0,
             stretch: Stretch::new(),
+            write_time: Arc::default(),
+            timeout_stretches: [1; 2],
             is_in_round: false,
             is_draining: false,
             is_disk_low: false,
@@ -184,8 +192,12 @@ impl State {
                 }
             }
             TransportEvent::Refused { peer, reason } => {
-                let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
-                tracing::warn!(replica, peer, reason, "link refused");
+                let name = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
+                tracing::warn!(replica, peer = name, reason, "link refused");
+                // Group 0 reports it in the host's health.
+                if let Some(route) = self.routes.get_mut(&GroupId::default()) {
+                    route.push(TransportEvent::Refused { peer, reason });
+                }
             }
             TransportEvent::Drained { peer, .. } => self.flush(peer),
         }
@@ -295,7 +307,11 @@ impl State {
 
         let replica = self.replica.number();
         if epoch.is_none() {
-            tracing::warn!(replica, peer = %id, "a host has stopped answering heartbeats");
+            if peer.liveness.as_ref().is_some_and(|liveness| liveness.is_being_measured(now)) {
+                tracing::info!(replica, peer = %id, "a host answers heartbeats late");
+            } else {
+                tracing::warn!(replica, peer = %id, "a host has stopped answering heartbeats");
+            }
             self.calls.fail(id);
         } else if before.is_none() {
             tracing::info!(replica, peer = %id, "a host answers heartbeats");
@@ -311,6 +327,7 @@ impl State {
             let next = self.next_heartbeat.after(interval);
             self.next_heartbeat = if next > now { next } else { now.after(interval) };
             self.stretch.update(self.busy.div_ceil(self.options.groups_per_stretch), interval);
+            self.note_delays(now);
             self.pacer.expire(now);
             let peers = self.peers.values_mut().filter_map(|peer| peer.liveness.as_mut());
             self.pacer.adapt(peers.map(Liveness::take_congestion).max() == Some(true));
@@ -320,6 +337,9 @@ impl State {
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
             let peer = self.peers.get_mut(&id).filter(|peer| peer.link.is_some());
             if let Some(liveness) = peer.and_then(|peer| peer.liveness.as_mut()) {
+                if is_beat {
+                    liveness.measure(interval, self.options.is_timeout_fixed, now);
+                }
                 liveness.expire(now);
                 due = due.min(liveness.expiry().unwrap_or(due));
                 if is_beat {
@@ -339,6 +359,25 @@ impl State {
 
         self.pace();
         self.alarm.set(due);
+    }
+
+    /// Wakes group 0 when the delays call for other timeouts, because it reports them for the host.
+    fn note_delays(&mut self, now: Time) {
+        let peers = self.peers.values().filter_map(|peer| peer.liveness.as_ref());
+        let round_trip = peers.map(|liveness| liveness.round_trip(now)).max().unwrap_or_default();
+        let write = self.write_time.get();
+
+        let SwitchOptions { election_timeout, heartbeat_interval, .. } = self.options;
+        let each =
+            [Delays { round_trip, ..Delays::default() }, Delays { write, ..Delays::default() }];
+        let stretches = each.map(|delays| delays.stretch(election_timeout, heartbeat_interval));
+
+        let group = GroupId::default();
+        if core::mem::replace(&mut self.timeout_stretches, stretches) != stretches
+            && let Some(route) = self.routes.get(&group)
+        {
+            Self::notify_route(&mut self.pacer, group, route, None);
+        }
     }
 
     fn send_own(&mut self, to: ReplicaId, frame: &SwitchFrame) {

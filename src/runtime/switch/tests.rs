@@ -22,6 +22,7 @@ const INCARNATION: Incarnation = Incarnation::new(1, 1);
 fn linked_hosts() -> [Switch; 2] {
     let network = MemoryNetwork::new();
     let options = SwitchOptions {
+        is_timeout_fixed: true,
         heartbeat_interval: Duration::from_secs(1),
         election_timeout: Duration::from_secs(10),
         waking_max: 1,

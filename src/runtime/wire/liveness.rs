@@ -9,27 +9,32 @@
 //! - The peer learns of every group that stops during an epoch, or the epoch ends.
 
 use core::time::Duration;
-use std::collections::VecDeque;
 
 use paxos_core::ids::{Incarnation, Time};
 
+use crate::runtime::wire::round_trip::{RoundTrip, SendTimes};
 use crate::runtime::wire::switch_frame::{HostHeartbeat, Stopped};
+use crate::types::options::timeouts::{Delays, STRETCH_MAX};
 
 /// With more unacknowledged notices of stopped groups than this, ending the epoch is cheaper.
 const STOPPED_MAX: usize = 1024;
 /// An announced stretch holds for this many of its host's heartbeats.
 const STRETCH_HEARTBEATS: u64 = 16;
+/// A new link's round trip is known after this many heartbeats.
+const MEASURING_HEARTBEATS: u64 = 30;
 
 /// The heartbeat state for one incarnation of a peer host.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     own: Incarnation,
     peer: Incarnation,
+    election_timeout: Duration,
+    /// The election timeout, stretched for the round trip. Rule E15.
     timeout: Duration,
+    round_trip: RoundTrip,
     nonce: u64,
     sequence: u64,
-    /// The send times of the heartbeats whose echo would still count, newest first.
-    sent: VecDeque<Time>,
+    sent: SendTimes,
     /// The sequence number and nonce of the peer's newest heartbeat, and its arrival time.
     received: (u64, u64, Time),
     /// The send time of the newest heartbeat that the peer has echoed.
@@ -53,10 +58,12 @@ impl Liveness {
         Self {
             own,
             peer,
+            election_timeout: timeout,
             timeout,
+            round_trip: RoundTrip::default(),
             nonce,
             sequence: 0,
-            sent: VecDeque::new(),
+            sent: SendTimes::default(),
             received: (0, 0, Time::ZERO),
             confirmed: None,
             echoed: 0,
@@ -93,6 +100,29 @@ impl Liveness {
         if self.received.0 - sequence < STRETCH_HEARTBEATS { factor } else { 0 }
     }
 
+    pub(crate) fn round_trip(&self, now: Time) -> Duration {
+        self.round_trip.get(now)
+    }
+
+    /// Returns whether the link is new and heartbeats arrive, so the timeout may yet be stretched.
+    pub(crate) fn is_being_measured(&self, now: Time) -> bool {
+        self.sequence < MEASURING_HEARTBEATS && now.since(self.received.2) < self.timeout / 2
+    }
+
+    /// Measures the round trip, and stretches the timeout for it unless that is fixed. Call it once
+    /// per heartbeat `interval`.
+    pub(crate) fn measure(&mut self, interval: Duration, is_timeout_fixed: bool, now: Time) {
+        self.round_trip.on_tick(interval, now);
+        if is_timeout_fixed {
+            return;
+        }
+
+        // A longer timeout must not bring back an epoch that has expired.
+        self.expire(now);
+        let delays = Delays { round_trip: self.round_trip(now), ..Delays::default() };
+        self.timeout = self.election_timeout * delays.stretch(self.election_timeout, interval);
+    }
+
     /// Ends the epoch.
     pub(crate) fn end(&mut self) {
         // A full-period generator, so a nonce is never repeated.
@@ -126,11 +156,7 @@ impl Liveness {
     pub(crate) fn next_heartbeat(&mut self, now: Time) -> HostHeartbeat {
         self.expire(now);
         self.sequence += 1;
-        self.sent.push_front(now);
-
-        while self.sent.back().is_some_and(|at| at.after(self.timeout) <= now) {
-            self.sent.pop_back();
-        }
+        self.sent.record(self.sequence, self.election_timeout.saturating_mul(STRETCH_MAX), now);
 
         let stopped = self.stopped.iter().map(|(notice, _)| *notice).collect();
         let sequence = self.sequence;
@@ -149,16 +175,16 @@ impl Liveness {
         }
 
         self.received = (heartbeat.sequence, heartbeat.nonce, now);
-        let age = self.sequence.checked_sub(echoed);
-        let sent = age.and_then(|age| self.sent.get(usize::try_from(age).ok()?));
+        self.round_trip.on_echo(echoed, &self.sent, now);
+        let sent = self.sent.of(echoed);
         if echoed > self.echoed {
             self.echoed = echoed;
-            self.is_congested |= sent.is_none_or(|at| now.since(*at) > self.timeout / 2);
+            self.is_congested |= sent.is_none_or(|at| now.since(at) > self.timeout / 2);
         }
 
         if let Some(at) = sent.filter(|at| now < at.after(self.timeout)) {
             self.is_congested |= !self.is_established && self.confirmed.is_some();
-            self.confirmed = self.confirmed.max(Some(*at));
+            self.confirmed = self.confirmed.max(Some(at));
             self.is_established = true;
             self.stopped.retain(|(_, first)| *first > echoed);
         }

@@ -9,6 +9,8 @@
 //!   there, or the peer's host does not run the group.
 //! - A changed heartbeat, or a new epoch, ends the agreement.
 
+use core::time::Duration;
+
 use paxos_core::ids::{Incarnation, Time};
 use paxos_core::message::Heartbeat;
 
@@ -28,6 +30,7 @@ pub(crate) struct Reach {
     pub(crate) alive: Option<(Incarnation, Time)>,
     /// The stretch that the host last announced, or zero.
     pub(crate) stretch: u32,
+    pub(crate) round_trip: Duration,
 }
 
 /// The newest heartbeat of a replica, and how long it has been the same.

@@ -133,7 +133,7 @@ mod tests {
         stretch: u32,
         now: u32,
     ) -> Option<Time> {
-        let reach = Reach { is_plain_node: false, epoch, alive: Some((PEER, at(now))), stretch };
+        let reach = Reach { epoch, alive: Some((PEER, at(now))), stretch, ..Reach::default() };
         extension.renew(reach, 1, SECOND).map(|(_, at)| at)
     }
 

@@ -289,8 +289,13 @@ impl<M: StateMachine> Applier<M> {
                 let what = format!("as the log was raised: {}", panic_message(panic.as_ref()));
                 StopReason::Apply { slot, what }
             })?;
-            self.inbox.shared.set_level(level);
-            tracing::info!(slot = slot.number(), %level, "the log was raised");
+
+            // Neither a replay nor a new cluster's first level is an event.
+            let shared = &self.inbox.shared;
+            if slot > shared.committed_at_start && !shared.level_hold.is_set() {
+                tracing::info!(slot = slot.number(), %level, "the log was raised");
+            }
+            shared.set_level(level);
         }
         Ok(())
     }
@@ -334,7 +339,7 @@ impl<M: StateMachine> Applier<M> {
                 .drive(stack.run(self.machine.apply(batch)))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
-            self.note_state_change();
+            self.note_state_change(slot);
         }
 
         // The replies may come from damaged files. Rule X6.

@@ -11,6 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Duration;
+use std::time::Instant;
 
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{Slot, Time};
@@ -77,6 +78,11 @@ impl WriteTracker {
         self.writes > 0
     }
 
+    /// Returns the time for which the current write has waited.
+    pub(crate) fn waited(&self, now: Time) -> Duration {
+        if self.is_writing() { now.since(self.since) } else { Duration::ZERO }
+    }
+
     /// Returns whether a reported stall still lasts.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stall_reported
@@ -118,6 +124,8 @@ pub(crate) struct StorageWorker {
     storage: Box<dyn Storage>,
     meters: Arc<Meters>,
     failed: bool,
+    /// When a simulated disk began the next write.
+    write_began: Option<Instant>,
 }
 
 /// Returns the cumulative log bytes of the first group.
@@ -147,7 +155,7 @@ impl Journal {
                 let groups = storage.recover(nonce).map_err(StartError::Storage)?;
                 let snapshots = storage.snapshots();
                 let weights = log_bytes(storage.as_ref(), &groups);
-                let journal = Self::Inline(StorageWorker { storage, meters, failed: false });
+                let journal = Self::Inline(StorageWorker::new(storage, meters));
                 Ok(Recovery { journal, groups, snapshots, weights, end: None })
             }
             #[cfg(feature = "sim")]
@@ -170,7 +178,7 @@ impl Journal {
                     });
                     let failed = result.is_err();
                     if recovered_tx.send(result).is_ok() && !failed {
-                        let worker = StorageWorker { storage, meters, failed };
+                        let worker = StorageWorker::new(storage, meters);
                         serve(worker, &jobs_rx, &events_tx);
                     }
 
@@ -209,7 +217,7 @@ impl Journal {
 
         let (jobs_tx, jobs_rx) = mpsc::unbounded_channel();
         let (ended_tx, ended_rx) = oneshot::channel();
-        let worker = StorageWorker { storage, meters, failed: false };
+        let worker = StorageWorker::new(storage, meters);
         tokio::spawn(async move {
             serve_as_task(worker, jobs_rx, events_tx).await;
             // The supervisor may have gone.
@@ -240,15 +248,19 @@ impl Journal {
 }
 
 impl StorageWorker {
+    fn new(storage: Box<dyn Storage>, meters: Arc<Meters>) -> Self {
+        Self { storage, meters, failed: false, write_began: None }
+    }
+
     fn work(&mut self, job: Job) -> WorkerEvent {
         assert!(!self.failed, "a failed storage gets no more jobs");
         let result = match job {
             Job::Persist(batches) => {
                 let is_empty = batches.is_empty();
-                let started_at = time::now();
+                let began = self.write_began.take().unwrap_or_else(time::now);
                 let result = self.storage.persist(batches);
                 if !is_empty {
-                    self.meters.sync.record_duration(time::since(started_at));
+                    self.meters.record_write(began, self.storage.blocking());
                 }
                 result.map(|proofs| WorkerEvent::Durable(proofs, self.storage.room()))
             }
@@ -350,6 +362,7 @@ async fn serve_as_task(
         let Some(job) = job.unwrap_or_else(|_| Some(Job::Persist(Vec::new()))) else { return };
         let jobs = merge_writes(job, core::iter::from_fn(|| queue.try_recv().ok()));
 
+        worker.write_began = Some(time::now());
         crate::base::blocking::simulate_delay(paxos_env::thread::Work::Journal).await;
         worker.run_round(jobs, &mut budget, &events_tx);
     }

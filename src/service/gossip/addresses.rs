@@ -65,7 +65,7 @@ async fn record_next(gossip: &Gossip, switch: &Switch) -> Option<()> {
     }
 
     let changing = record(node, &view, member, &address);
-    if let Err(error) = timeout(state.operation_timeout, changing).await.ok()? {
+    if let Err(error) = timeout(state.operation_timeout(), changing).await.ok()? {
         tracing::debug!(%error, address, "cannot record the new address of {} yet", member.id);
         return None;
     }

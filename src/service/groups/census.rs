@@ -61,7 +61,7 @@ impl Groups {
         let hosts: Vec<_> = hosts.members().map(|host| host.id).collect();
         let request: &Bytes = &departing.iter().flat_map(|id| id.number().to_le_bytes()).collect();
         let switch = &self.host.resources().switch;
-        let limit = self.settings.node.request_timeout;
+        let limit = self.hosts.request_timeout();
 
         let ask = |host| async move {
             match calls::call(switch, host, calls::CENSUS, request.clone(), limit).await {
@@ -87,7 +87,7 @@ impl Groups {
                 sleep(POLL_PAUSE).await;
             }
         };
-        let _ = timeout(self.settings.node.request_timeout / 2, starting).await;
+        let _ = timeout(self.hosts.request_timeout() / 2, starting).await;
 
         let mut reply = Vec::new();
         for (group, node) in self.replicas() {

@@ -77,7 +77,7 @@ impl Groups {
             catalog.is_elastic() && up.any(|host| !catalog.roster().zones.contains_key(&host))
         };
 
-        let deadline = Instant::now() + self.settings.node.request_timeout / 2;
+        let deadline = Instant::now() + self.hosts.request_timeout() / 2;
         while self.settings.zone.is_some() && is_any_missing() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
         }

@@ -98,6 +98,7 @@ impl Launch {
         let builder = Host::builder()
             .config(settings.config.clone())
             .node_options(settings.node.clone())
+            .fixed_timeouts(settings.fixed_timeouts())
             .options(settings.host.clone());
         let host = builder.open_checked(storage, transport).await.map_err(failed)?;
 

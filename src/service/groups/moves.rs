@@ -111,7 +111,7 @@ impl Groups {
             }
             Some((membership, Step::Change(change))) => {
                 let changing = reconfigure_from(node, change, Some(membership.epoch()));
-                let changed = timeout(self.settings.node.request_timeout, changing).await;
+                let changed = timeout(self.hosts.request_timeout(), changing).await;
                 changed.map_err(|_| "timed out")?.map(drop).map_err(|error| error.to_string())
             }
         }

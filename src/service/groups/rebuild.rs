@@ -58,7 +58,7 @@ impl Groups {
         tracing::warn!("asking the other hosts of {group} to rebuild this host's replica");
 
         let switch = &self.host.resources().switch;
-        let limit = self.settings.node.request_timeout;
+        let limit = self.hosts.request_timeout();
         let request = [&group.number().to_le_bytes()[..], &replica.number().to_le_bytes()].concat();
         let request = Bytes::from(request);
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
@@ -75,7 +75,7 @@ impl Groups {
     pub(crate) async fn answer_rebuild(self: Arc<Self>, call: Incoming) {
         let removing = self.remove_replica_of(call.from, call.request.body.clone());
         // The caller asks again if nothing happens.
-        let _removed = timeout(self.settings.node.request_timeout, removing).await;
+        let _removed = timeout(self.hosts.request_timeout(), removing).await;
         self.host.resources().switch.answer(&call, Ok(Bytes::new()));
     }
 

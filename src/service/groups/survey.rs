@@ -4,6 +4,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
 use crate::base::problem::Problem;
+use crate::operations::admin::bottlenecks::HOST_WIDE;
 use crate::operations::admin::{Diagnosis, LeaderContact, has_quorum};
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::damage::STATE_REPAIR;
@@ -194,6 +195,7 @@ impl Survey {
 
         let condition = Condition::of(&local);
         let mut problems = local.problems;
+        problems.retain(|problem| !HOST_WIDE.contains(&problem.name.as_str()));
         if condition == Condition::Leaderless && local.leader == LeaderContact::Lost {
             problems.push(Problem::unready(
                 "group_no_leader",

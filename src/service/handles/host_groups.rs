@@ -222,7 +222,7 @@ impl HostService {
     /// Waits until this host is a member, for at most the request timeout.
     pub(crate) async fn groups(&self) -> Result<&Arc<Groups>, GroupError> {
         if self.parts.state.groups.get().is_none() {
-            drop(timeout(self.parts.state.request_timeout, self.parts.state.started()).await);
+            drop(timeout(self.parts.state.request_timeout(), self.parts.state.started()).await);
         }
         self.parts
             .state

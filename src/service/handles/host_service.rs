@@ -100,6 +100,12 @@ impl HostService {
         self.parts.state.node().is_some_and(|node| node.shared().is_disk_low())
     }
 
+    /// Returns the factor by which a slow network or disk has stretched the request timeout, rounded
+    /// up. It is usually 1. Multiply the program's own timeouts for requests by it.
+    pub fn timeout_factor(&self) -> u32 {
+        self.parts.state.timeout_factor()
+    }
+
     /// Returns the list in which the application reports problems of its own.
     pub fn problems(&self) -> &Problems {
         &self.parts.state.problems

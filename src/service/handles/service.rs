@@ -98,7 +98,7 @@ impl<M: StateMachine> Service<M> {
             return Ok(&running.handles().client);
         }
 
-        match timeout(self.parts.state.request_timeout, self.parts.state.started()).await {
+        match timeout(self.parts.state.request_timeout(), self.parts.state.started()).await {
             Ok(Ok(running)) => Ok(&running.handles().client),
             Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),
             Err(_) => Err(ClientError::Rejected(Rejection::NoLeader)),

@@ -29,7 +29,7 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
         groups.wait_until_caught_up().await;
     }
     // A leader of an earlier release compares nothing, and a majority may be unable to.
-    drop(timeout(state.request_timeout / 2, wait_for_comparison(node)).await);
+    drop(timeout(state.request_timeout() / 2, wait_for_comparison(node)).await);
 
     tracing::info!(replica = own_id.number(), "ready");
     state.phase.send_replace(Phase::Serving);

@@ -221,7 +221,7 @@ async fn ask_members(members: &Members, view: &View, address: &str) -> Result<()
     for member in view.membership.members().filter(|member| recipients.contains(&member.id)) {
         let found_at = members.found_at().get(&member.id).cloned();
         for target in found_at.iter().chain(&member.addresses) {
-            let call = exchange::call(&state.endpoint, target, &request, state.operation_timeout);
+            let call = exchange::call(&state.endpoint, target, &request, state.operation_timeout());
             outcome = call.await.map(drop);
             if outcome.is_ok() {
                 return outcome;

@@ -74,7 +74,7 @@ pub(crate) async fn find_cluster(
             Step::Join { leader, address } => {
                 let request = Request::Join { address, key: state.key, as_observer };
                 let call =
-                    exchange::call(&state.endpoint, &leader, &request, state.operation_timeout);
+                    exchange::call(&state.endpoint, &leader, &request, state.operation_timeout());
                 let error = match call.await {
                     Ok((Response::Accepted, _)) => continue,
                     other => exchange::failure(other),

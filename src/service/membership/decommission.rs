@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::operations::admin::{DecommissionReport, DecommissionStep};
 use crate::service::error::OperationError;
-use crate::service::groups::{Command, Groups, RosterChange};
+use crate::service::groups::{Command, GroupError, Groups, RosterChange};
 use crate::service::membership::admit;
 use crate::service::membership::forward::{self, group_error};
 use crate::service::state::State;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
         DecommissionStep::Start => start(state, groups, named).await?,
         DecommissionStep::Wait => wait(groups, hosts).await?,
         DecommissionStep::Cancel => {
-            groups.refresh().await.map_err(group_error)?;
+            refresh(groups).await?;
             if groups.catalog().is_elastic() {
                 let stay = Command::Roster(RosterChange::Stay(named));
                 groups.execute(stay).await.map_err(group_error)?;
@@ -56,6 +56,16 @@ pub(crate) async fn run(
     let remaining = members(groups, hosts)?;
     let obstacle = groups.obstacle_to_leaving(&remaining);
     Ok(DecommissionReport { remaining: groups.host_reports(remaining), obstacle })
+}
+
+/// Catches up with the cluster. The error does not name the catalog, which many programs lack.
+async fn refresh(groups: &Arc<Groups>) -> Result<(), OperationError> {
+    groups.refresh().await.map_err(|error| {
+        let GroupError::Unavailable(why) = error else { return group_error(error) };
+        OperationError::Unavailable(format!(
+            "nothing was changed, because the cluster does not serve ({why}): see `paxosctl health`"
+        ))
+    })
 }
 
 fn was_never_member(membership: &Membership, id: ReplicaId) -> bool {
@@ -88,7 +98,7 @@ async fn start(
     groups: &Arc<Groups>,
     hosts: BTreeSet<ReplicaId>,
 ) -> Result<(), OperationError> {
-    groups.refresh().await.map_err(group_error)?;
+    refresh(groups).await?;
     groups.report_hosts().await.map_err(group_error)?;
     let leaving = &groups.catalog().roster().leaving | &hosts;
     check_voters(&groups.hosts.membership(), &leaving).map_err(OperationError::Refused)?;

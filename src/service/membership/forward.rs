@@ -31,7 +31,7 @@ pub(crate) async fn reconfigure(state: &State, change: Change) -> Result<Changed
     if let (OperationError::Unknown(_), Some(node), Some(expected)) =
         (&error, state.node(), expected)
     {
-        let observed = timeout(state.request_timeout, observe(node, &expected)).await;
+        let observed = timeout(state.request_timeout(), observe(node, &expected)).await;
         return observed.map_err(|_| error);
     }
 
@@ -72,7 +72,7 @@ pub(crate) async fn transfer(
 
 /// Runs `request` on the leader. Retries until the request timeout while it certainly had no effect.
 async fn on_leader(state: &State, request: &Request) -> Result<Response, OperationError> {
-    let deadline = Instant::now() + state.request_timeout;
+    let deadline = Instant::now() + state.request_timeout();
     loop {
         match attempt(state, request).await {
             Err(error) if error.is_retryable() && Instant::now() < deadline => {}
@@ -99,7 +99,7 @@ async fn attempt(state: &State, request: &Request) -> Result<Response, Operation
     let member = members.find(|member| member.id == leader).ok_or_else(no_leader)?;
     let mut outcome = Err(no_leader());
     for address in &member.addresses {
-        let call = exchange::call(&state.endpoint, address, request, state.operation_timeout);
+        let call = exchange::call(&state.endpoint, address, request, state.operation_timeout());
         outcome = call.await.map(|(response, _)| response);
         if !outcome.as_ref().is_err_and(OperationError::is_retryable) {
             break;
@@ -143,7 +143,7 @@ pub(crate) async fn execute(
         }
     };
     let timed_out = |_| OperationError::Unknown("timed out; it may still take effect".to_owned());
-    timeout(state.operation_timeout, operation).await.map_err(timed_out)?
+    timeout(state.operation_timeout(), operation).await.map_err(timed_out)?
 }
 
 /// Refuses a change that would cost a group its quorum or a replica. Returns the epoch

@@ -35,7 +35,7 @@ impl Routing {
         };
 
         let codec = command_codec::<T::Machine>(self.codec);
-        let routed = RemoteClient::new(channel.clone(), codec, self.state.request_timeout);
+        let routed = RemoteClient::new(channel.clone(), codec, self.state.request_timeout());
         let hosted = Hosted::new(Arc::clone(self), group, routed, channel, None);
         Ok(Some(Group::new(group, Target::Hosted(hosted))))
     }

@@ -219,7 +219,7 @@ impl<M: StateMachine> Pinned<M> {
             return Ok(replica);
         }
 
-        let limit = self.timeout.unwrap_or(self.routing.state.request_timeout);
+        let limit = self.timeout.unwrap_or(self.routing.state.request_timeout());
         let waited = Box::pin(timeout(limit, self.routing.state.started())).await;
         let rejection = if waited.is_ok() { Rejection::Stopped } else { Rejection::NoLeader };
         self.replica().ok_or(ClientError::Rejected(rejection))
@@ -285,7 +285,7 @@ async fn wait_for_start(state: &State, group: GroupId, limit: Option<Duration>) 
         return Rejection::Stopped;
     }
 
-    match timeout(limit.unwrap_or(state.request_timeout), groups.node(group)).await {
+    match timeout(limit.unwrap_or(state.request_timeout()), groups.node(group)).await {
         Ok(Ok(node)) if node.shared().transition() != Transition::Leaving => Rejection::Stopped,
         Ok(Err(GroupError::Retired(_))) => Rejection::RetiredGroup,
         Ok(Err(error @ GroupError::Failed { .. })) => Rejection::GroupRefused(error.to_string()),

@@ -328,7 +328,8 @@ mod tests {
     async fn waiter_polls_a_node_of_an_older_release() {
         let id = GroupId::new(1);
         let minute = Duration::from_secs(60);
-        let sessions = Sessions::new(Timeouts { attempt: minute, session_ttl: minute }, 1);
+        let sessions =
+            Sessions::new(Timeouts { attempt_min: None, attempt: minute, session_ttl: minute }, 1);
         let channel = sessions.channel(id, Arc::new(OlderNode::default()));
         let routed = RemoteClient::new(channel.clone(), Arc::new(Postcard), minute);
         let remote = Remote { cluster: ClusterId::new(1), routed, channel };

@@ -36,7 +36,7 @@ pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
         let parts = Arc::clone(&parts);
         connections.spawn(async move {
             let remote = stream.link.remote();
-            let limit = parts.state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2);
+            let limit = parts.state.operation_timeout().saturating_mul(2).max(WATCH_TIMEOUT * 2);
             if let Ok(Err(error)) = timeout(limit, answer(&parts, stream)).await {
                 tracing::debug!(remote, %error, "a control connection failed");
             }
@@ -47,7 +47,7 @@ pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
 async fn answer(parts: &Parts, stream: ControlStream) -> io::Result<()> {
     let state = &parts.state;
     let ControlStream { mut link, caller, .. } = stream;
-    let request = timeout(state.request_timeout, exchange::read(&mut *link)).await?;
+    let request = timeout(state.request_timeout(), exchange::read(&mut *link)).await?;
     let outcome = match request {
         Ok(Request::Client(replica)) => match client_queue(parts, replica) {
             Ok(queue) => {

@@ -59,9 +59,8 @@ pub(crate) struct State {
     pub(crate) is_host: bool,
     pub(crate) discovery: Discovery,
     pub(crate) opened_at: Instant,
-    pub(crate) request_timeout: Duration,
-    /// The time allowed for a membership change or a leadership transfer.
-    pub(crate) operation_timeout: Duration,
+    /// The setting, which holds until the replica runs.
+    request_timeout: Duration,
     /// Set once the directory holds a replica, and before that replica starts.
     pub(crate) format: OnceLock<Format>,
     pub(crate) running: OnceLock<AnyReplica>,
@@ -87,7 +86,6 @@ impl State {
             discovery,
             opened_at: Instant::now(),
             request_timeout: settings.node.request_timeout,
-            operation_timeout: settings.node.request_timeout.saturating_mul(3),
             format: format.map_or_else(OnceLock::new, OnceLock::from),
             running: OnceLock::new(),
             groups: OnceLock::new(),
@@ -102,6 +100,22 @@ impl State {
 
     pub(crate) fn node(&self) -> Option<&AnyReplica> {
         self.running.get()
+    }
+
+    /// Returns the request timeout in effect.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.node().map_or(self.request_timeout, |node| node.shared().request_timeout())
+    }
+
+    /// Implements [`crate::HostService::timeout_factor`].
+    pub(crate) fn timeout_factor(&self) -> u32 {
+        let factor = self.request_timeout().as_nanos().div_ceil(self.request_timeout.as_nanos());
+        u32::try_from(factor).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the time allowed for a membership change or a leadership transfer.
+    pub(crate) fn operation_timeout(&self) -> Duration {
+        self.request_timeout().saturating_mul(3)
     }
 
     /// Returns the groups, if this program can run any but the main one.

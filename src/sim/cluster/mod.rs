@@ -17,6 +17,7 @@ mod plan;
 mod run;
 mod site;
 mod steps;
+mod surroundings;
 pub(crate) mod world;
 
 use core::fmt;
@@ -44,6 +45,9 @@ pub struct Options {
     pub steps: Option<Vec<usize>>,
     /// Whether some seeds keep an [`App`]'s state in a [`crate::StateDir`]. Default false.
     pub has_state_on_disk: bool,
+    /// Whether some seeds have round trips of up to 400 ms, links of 10 Mbit/s, or fsyncs of 1 s.
+    /// Default true.
+    pub has_slow_spells: bool,
     /// The level from which the nodes' logs are printed to standard error. Default none.
     pub log: Option<tracing::Level>,
     /// Whether to fill in [`Outcome::events`]. Default false.
@@ -56,6 +60,7 @@ impl Default for Options {
             actions: Action::all().collect(),
             steps: None,
             has_state_on_disk: false,
+            has_slow_spells: true,
             log: None,
             keeps_events: false,
         }

@@ -296,6 +296,8 @@ pub(crate) struct Setup {
     pub(crate) backups_kept: Option<usize>,
     /// Whether the first step begins while the cluster is being founded.
     pub(crate) is_hasty: bool,
+    /// Whether distances, link rates and disk speeds vary beyond those of a fast local network.
+    pub(crate) has_slow_spells: bool,
 }
 
 impl Setup {
@@ -332,6 +334,7 @@ impl Setup {
             snapshot_slots: *rng.pick(&[8, 30, 1000]),
             backups_kept: rng.chance(250).then_some(rng.between(1, 3) as usize),
             is_hasty: rng.chance(100),
+            has_slow_spells: false,
         }
     }
 
@@ -462,6 +465,7 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
     };
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
     draw_variants(rng.fork(), &mut setup, &mut steps, options);
+    setup.has_slow_spells = options.has_slow_spells && rng.chance(250);
     if has_tables {
         setup.layout.size = StateSize::Small;
     }

@@ -13,7 +13,7 @@ use super::outcome::{Check, Outcome};
 use super::plan::{self, Action, Step};
 use super::site::Site;
 use super::world::{World, WorldOptions};
-use super::{Options, clients, monitor, steps};
+use super::{Options, clients, monitor, steps, surroundings};
 use crate::sim::Rng;
 
 /// The same as for the threads on which a real node encodes its state.
@@ -88,12 +88,19 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
 }
 
 async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
+    // With its own generator, the other draws of a seed are the same in any surroundings.
+    let mut speeds_rng = rng.clone().fork().fork();
+    surroundings::change(site, &mut speeds_rng);
     steps::found(site, &mut rng).await;
+    if !site.setup.is_hasty {
+        surroundings::check_serves(site, &mut speeds_rng).await;
+    }
 
     let mut running = FuturesUnordered::new();
     for step in steps {
         if step.begins_healthy {
             while running.next().await.is_some() {}
+            surroundings::make_fast(site);
             settle::settle(site, &mut Rng::new(!step.seed)).await;
         }
         if step.action.is_exclusive() {
@@ -101,6 +108,7 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
             continue;
         }
 
+        surroundings::change(site, &mut Rng::new(!step.seed).fork());
         running.push(async move {
             steps::take(site, step).await;
             step.number
@@ -110,10 +118,14 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
     }
     while running.next().await.is_some() {}
 
+    surroundings::make_fast(site);
     settle::settle(site, &mut rng).await;
     if site.has_begun(Action::DeleteState) {
         sleep(DELETION_NOTICED_AFTER).await;
         settle::settle(site, &mut rng).await;
     }
     settle::check_backups(site).await;
+
+    surroundings::change(site, &mut speeds_rng);
+    surroundings::check_serves(site, &mut speeds_rng).await;
 }

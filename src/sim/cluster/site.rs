@@ -41,6 +41,7 @@ pub(crate) struct Site {
     pub(crate) lineage: RefCell<Lineage>,
     pub(crate) copies: RefCell<Copies>,
     pub(crate) outcome: RefCell<Outcome>,
+    is_slow: Cell<bool>,
     disturbances: Cell<usize>,
     disturbed_at: Cell<Duration>,
 }
@@ -75,6 +76,7 @@ impl Site {
             lineage: RefCell::default(),
             copies: RefCell::default(),
             outcome: RefCell::default(),
+            is_slow: Cell::default(),
             disturbances: Cell::default(),
             disturbed_at: Cell::default(),
         }
@@ -106,8 +108,20 @@ impl Site {
         Disturbance(self)
     }
 
+    pub(crate) fn is_slow(&self) -> bool {
+        self.is_slow.get()
+    }
+
+    /// Slow surroundings count as a disturbance, because the checks allow a fixed time for contact.
+    pub(crate) fn set_slow(&self, is_slow: bool) {
+        if self.is_slow.replace(is_slow) {
+            self.disturbed_at.set(self.now());
+        }
+    }
+
     pub(crate) fn calm_since(&self) -> Duration {
-        if self.disturbances.get() > 0 { self.now() } else { self.disturbed_at.get() }
+        let is_disturbed = self.disturbances.get() > 0 || self.is_slow();
+        if is_disturbed { self.now() } else { self.disturbed_at.get() }
     }
 
     /// Returns the machines that are meant to be members. There is at least one.

@@ -33,6 +33,7 @@ use crate::sim::host::{Endpoint, SimHost};
 use crate::sim::turn::Flag;
 use crate::sim::wire::Wire;
 use crate::types::machine::StateMachine;
+use crate::types::options::timeouts::Fixed;
 
 /// The first byte of a protocol message that travels on the host channel. No host frame has it.
 const DISGUISED: u8 = 0xff;
@@ -85,7 +86,7 @@ where
         let (wire, transport) =
             Wire::new(id, clock.clone(), rng.fork(), groups[&MAIN].fleet.full());
         let time = Arc::new(clock.clone());
-        let mut settings = options.for_switch(&config);
+        let mut settings = options.for_switch(&config, Fixed::default());
         if seed.is_multiple_of(2) {
             // A few groups then load the host as hundreds would.
             settings.groups_per_stretch = 1;

@@ -12,10 +12,12 @@ use core::fmt;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
+use std::time::Instant;
 
 use paxos_core::output::Counters;
-use paxos_core::port::TransportCounters;
+use paxos_core::port::{Blocking, TransportCounters};
 
+use crate::base::delay::SharedDelay;
 use crate::types::capacity::MemoryGuard;
 use crate::types::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOUNDS};
 
@@ -67,6 +69,8 @@ macro_rules! meters {
             $(pub(crate) $histogram: Arc<Histogram>,)*
             /// Set by the journal, which the groups of a host share.
             pub(crate) is_disk_low: Arc<AtomicBool>,
+            /// The time that the journal's recent writes took.
+            pub(crate) write_time: Arc<SharedDelay>,
             pub(crate) memory: Arc<MemoryGuard>,
         }
 
@@ -77,6 +81,7 @@ macro_rules! meters {
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::new(Histogram::new($bounds)),)*
                     is_disk_low: Arc::default(),
+                    write_time: Arc::default(),
                     memory: MemoryGuard::disabled(),
                 }
             }
@@ -88,6 +93,7 @@ macro_rules! meters {
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::clone(&self.$histogram),)*
                     is_disk_low: Arc::clone(&self.is_disk_low),
+                    write_time: Arc::clone(&self.write_time),
                     memory: Arc::clone(&self.memory),
                 }
             }
@@ -142,11 +148,22 @@ macro_rules! meters {
     };
 }
 
+impl Meters {
+    /// Records a write of the journal that has just returned.
+    pub(crate) fn record_write(&self, began: Instant, blocking: Blocking) {
+        let ended = paxos_env::time::now();
+        self.sync.record_duration(ended.saturating_duration_since(began));
+        if blocking == Blocking::Device {
+            self.write_time.record(began, ended);
+        }
+    }
+}
+
 meters! {
     counters {
         /// Requests received from this node's clients.
         requests,
-        /// Requests rejected because too many were pending.
+        /// Requests rejected because too many were pending, or they could not finish in time.
         requests_busy,
         /// Commands retried because their outcome was unknown or their session was lost.
         requests_again,

@@ -1,5 +1,6 @@
 //! A node's limits and timeouts. The protocol's own settings are in [`crate::Config`].
 
+pub(crate) mod timeouts;
 pub(crate) mod trace;
 
 use core::time::Duration;

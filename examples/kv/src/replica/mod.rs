@@ -53,9 +53,6 @@ pub(crate) fn node_options() -> NodeOptions {
     NodeOptions {
         requests_max: CONNECTIONS_MAX,
         forwarded_bytes_max: 32 << 20,
-        // A forwarded command can be lost silently when a peer link is replaced. The client then
-        // gets `UNKNOWN` within two seconds.
-        request_timeout: Duration::from_secs(2),
         ..NodeOptions::default()
     }
 }

@@ -38,6 +38,8 @@ const CURRENT_READS: u32 = 1;
 /// How often a host tries to create the map, and compares clocks and publishes its load.
 const CREATE_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// The problems that every start has are logged only after this time.
+const START_TIME: Duration = Duration::from_secs(30);
 
 /// The settings of the store, besides those of its host.
 #[derive(Clone, Debug)]
@@ -168,25 +170,29 @@ impl Hosted {
         let map = self.store.map();
         let has_shards = map.version() > 0 && map.plans().all(|plan| plan.source.is_some());
 
+        let is_starting = self.store.environment().elapsed() < START_TIME;
+        let report = |problem, is_expected| {
+            if is_expected { problems.report_expected(problem) } else { problems.report(problem) }
+        };
+
         match self.store.environment().checked_now() {
             Ok(_) => problems.clear("clock_fault"),
             // Every host starts like this.
             Err(ClockFault::Unchecked) if !has_shards => {}
-            Err(fault) => problems.report(Problem::unready(
-                "clock_fault",
-                format!("refusing requests: {fault}"),
-                "check time synchronization and --clock-bound on every host",
-            )),
+            Err(fault) => {
+                let cause = format!("refusing requests: {fault}");
+                let remedy = "check time synchronization and --clock-bound on every host";
+                let is_expected = is_starting && matches!(fault, ClockFault::Unchecked);
+                report(Problem::unready("clock_fault", cause, remedy), is_expected);
+            }
         }
 
         if has_shards {
             problems.clear("no_shard_map");
         } else {
-            problems.report(Problem::unready(
-                "no_shard_map",
-                "this host is starting and has no map of the shards yet",
-                "if it lasts, check that a majority of the hosts is up",
-            ));
+            let cause = "this host is starting and has no map of the shards yet";
+            let remedy = "if it lasts, check that a majority of the hosts is up";
+            report(Problem::unready("no_shard_map", cause, remedy), is_starting);
         }
     }
 

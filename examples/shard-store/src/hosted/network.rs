@@ -24,9 +24,9 @@ use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
 use crate::store::lock;
 
-/// The time that a group has for a request.
+/// The time that a shard has for a request, unless the network or the disks are slow.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
-const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 type ShardGroup = Group<paxos::service::Machine<Machine>>;
 
@@ -97,12 +97,17 @@ impl Network {
     }
 
     pub(super) async fn shard(&self, group: GroupId) -> Result<ShardGroup, Failure> {
+        let factor = self.timeout_factor();
+        let stretched = |shard: ShardGroup| {
+            if factor == 1 { shard } else { shard.with_timeout(COMMAND_TIMEOUT * factor) }
+        };
         if let Some(shard) = lock(&self.shards).get(&group) {
-            return Ok(shard.clone());
+            return Ok(stretched(shard.clone()));
         }
 
         let shard = Box::pin(self.service.group(group)).await.map_err(Failure::rejected)?;
-        Ok(lock(&self.shards).entry(group).or_insert(shard.with_timeout(COMMAND_TIMEOUT)).clone())
+        let shard = shard.with_timeout(COMMAND_TIMEOUT);
+        Ok(stretched(lock(&self.shards).entry(group).or_insert(shard).clone()))
     }
 
     /// Drops the handles of shards that were merged away.
@@ -117,7 +122,7 @@ impl Network {
         }
 
         let map = Box::pin(self.service.group(MAP_GROUP)).await.map_err(Failure::rejected)?;
-        Ok(self.map.get_or_init(|| map.with_timeout(COMMAND_TIMEOUT)))
+        Ok(self.map.get_or_init(|| map))
     }
 
     fn running(&self, group: GroupId) -> Option<Machine> {
@@ -236,6 +241,10 @@ impl Environment for Network {
 
     fn skipped(&self) -> Duration {
         self.clock.skipped()
+    }
+
+    fn timeout_factor(&self) -> u32 {
+        self.service.timeout_factor()
     }
 
     fn elapsed(&self) -> Duration {

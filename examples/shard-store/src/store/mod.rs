@@ -41,7 +41,8 @@ use crate::meter::Meter;
 use crate::op::{Action, KEY_BYTES_MAX, OVERHEAD, Op, Outcome, TRANSACTION_BYTES_MAX};
 use crate::shard::{AttemptId, Part};
 
-/// Every request is answered within this time, which is below redis-py's timeout of 5 s.
+/// Every request is answered within this time, which is below redis-py's timeout of 5 s. Like the
+/// next, it is multiplied by [`Environment::timeout_factor`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// No new attempt or wait starts after this time, so that most failures have a known outcome.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(3500);
@@ -140,7 +141,11 @@ struct Backoff {
 
 impl Backoff {
     fn new(env: &impl Environment) -> Self {
-        Self { pauses: 0, until: env.elapsed() + RETRY_TIMEOUT, is_retry: false }
+        Self {
+            pauses: 0,
+            until: env.elapsed() + RETRY_TIMEOUT * env.timeout_factor(),
+            is_retry: false,
+        }
     }
 
     /// Pauses for a fraction of a wait that began at `began`, so that its end is noticed soon.
@@ -295,11 +300,10 @@ impl<E: Environment> Store<E> {
         };
 
         let began = env.elapsed();
-        let result = match select(pin!(work), pin!(env.sleep(REQUEST_TIMEOUT))).await {
+        let timeout = REQUEST_TIMEOUT * env.timeout_factor();
+        let result = match select(pin!(work), pin!(env.sleep(timeout))).await {
             Either::Left((result, _)) => result,
-            Either::Right(_) => {
-                Err(late(format!("a shard did not answer within {REQUEST_TIMEOUT:?}")))
-            }
+            Either::Right(_) => Err(late(format!("a shard did not answer within {timeout:?}"))),
         };
         self.0.meter.record(env.elapsed().saturating_sub(began), result.is_err());
         result

@@ -83,7 +83,8 @@ impl<E: Environment> Store<E> {
         let first = others.iter().position(|(_, part, _)| part.keys().any(|key| *key == home));
         let (group, part, positions) = others.swap_remove(first.expect("each key is in a part"));
         let id = AttemptId { start, nonce: self.0.env.random() };
-        let attempt = Attempt { id, home, deadline: now.after(ATTEMPT_TIMEOUT) };
+        let deadline = now.after(ATTEMPT_TIMEOUT * self.0.env.timeout_factor());
+        let attempt = Attempt { id, home, deadline };
         let locked: Vec<_> = others.iter().flat_map(|(_, part, _)| part.keys().cloned()).collect();
 
         let mut all = vec![Outcome::Nil; whole.ops.len()];

@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use paxos_core::ids::GroupId;
 use paxos_core::port::{Blocking, Format, Recovered, Storage, StorageError};
 use paxos_core::value::Value;
 #[cfg(feature = "sim")]
-use paxos_env::thread::Work;
+use paxos_env::thread::{Work, simulated_delay};
 use paxos_env::time;
 use tokio::sync::{oneshot, watch};
 
@@ -41,6 +41,9 @@ use crate::types::metrics::Meters;
 /// A round stops reading after this many reads, or once they returned this many bytes.
 const READS_MAX: usize = 32;
 const READ_BYTES_MAX: usize = 1 << 20;
+/// The longest round of a simulated disk that is not slow.
+#[cfg(feature = "sim")]
+const SLOW_WRITE: Duration = Duration::from_millis(30);
 
 pub(in crate::low_level::host) struct SharedJournal {
     queues: Mutex<Queues>,
@@ -85,7 +88,8 @@ impl SharedJournal {
             ended: watch::Sender::new(None),
         });
 
-        let worker = Worker { storage, meters, budget: LogBudget::new(log_bytes_max), making };
+        let budget = LogBudget::new(log_bytes_max);
+        let worker = Worker { storage, meters, budget, making, write_began: None, begun: None };
         if journal.blocking == Blocking::Never {
             let identity = journal.recover(worker, nonce)?;
             return Ok((journal, identity));
@@ -217,8 +221,17 @@ impl SharedJournal {
             self.queues().is_idle = false;
         }
 
+        let delay = simulated_delay(Work::Journal).unwrap_or_default();
+        let is_slow = delay > SLOW_WRITE;
+        let is_writing = self.worker().as_mut().is_some_and(|worker| {
+            worker.write_began = Some(time::now());
+            // Later writes must not overtake a slow one, or the disk would seem fast.
+            worker.begun = is_slow.then(|| self.queues().take_writes());
+            worker.begun.as_ref().is_none_or(|commit| !commit.batches.is_empty())
+        });
+
         // Messages overtake the write meanwhile, and a crash loses it.
-        simulate_delay(Work::Journal).await;
+        tokio::time::sleep(if is_writing { delay } else { SLOW_WRITE }).await;
     }
 
     /// Runs one round. Returns `false` once the journal has ended.
@@ -293,6 +306,10 @@ struct Worker {
     budget: LogBudget,
     /// The permits for making snapshots, whose number follows the free space.
     making: Permits,
+    /// When a simulated disk began the next write.
+    write_began: Option<Instant>,
+    /// What a slow simulated disk is writing.
+    begun: Option<GroupCommit>,
 }
 
 impl Worker {
@@ -315,7 +332,8 @@ impl Worker {
 
     /// Makes one write for all groups in line. Returns whether there were any.
     fn write(&mut self, queues: &Mutex<Queues>) -> Result<bool, StorageError> {
-        let GroupCommit { batches, groups, bytes } = lock(queues).take_writes();
+        let commit = self.begun.take().unwrap_or_else(|| lock(queues).take_writes());
+        let GroupCommit { batches, groups, bytes } = commit;
         if groups.is_empty() {
             if self.budget.timeout().is_some_and(|left| left.is_zero()) {
                 self.storage.persist(Vec::new())?;
@@ -324,10 +342,10 @@ impl Worker {
         }
 
         let is_empty = batches.is_empty();
-        let begin = time::now();
+        let began = self.write_began.take().unwrap_or_else(time::now);
         let mut proofs = self.storage.persist(batches)?.into_iter();
         if !is_empty {
-            self.meters.sync.record_duration(time::since(begin));
+            self.meters.record_write(began, self.storage.blocking());
         }
 
         self.budget.on_written(bytes);

@@ -18,13 +18,14 @@ use paxos_core::ids::{GroupId, SessionTtl};
 
 use crate::low_level::remote::after;
 use crate::low_level::remote::client::call::{Call, CallKind};
-use crate::low_level::remote::client::options::RemoteOptions;
+use crate::low_level::remote::client::options::{ATTEMPT_TIMEOUT, RemoteOptions};
 use crate::low_level::remote::client::session::Session;
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation, Outcome,
     ProtocolError, Request, Welcome,
 };
 use crate::types::error::{ClientError, Rejection, Uncertainty};
+use crate::types::options::timeouts::STRETCH_MAX;
 use crate::types::request::Consistency;
 
 /// The output buffer size at which no more calls are encoded. A buffered call counts as sent, even
@@ -38,6 +39,7 @@ const LATE_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 struct InFlight {
     sent: Sent,
+    sent_at: Instant,
     /// The time by which a healthy node has answered.
     due: Instant,
 }
@@ -75,14 +77,36 @@ struct Link {
 pub(crate) struct Timeouts {
     /// How long to wait for one node, if the request can be retried on another.
     pub(crate) attempt: Duration,
+    /// The setting for `attempt`, if that follows the time that answers take.
+    pub(crate) attempt_min: Option<Duration>,
     /// How long an unused session lives.
     pub(crate) session_ttl: Duration,
 }
 
 impl Timeouts {
     pub(crate) fn of(options: &RemoteOptions) -> Self {
-        Self { attempt: options.attempt_timeout, session_ttl: options.session_ttl }
+        let attempt = options.attempt_timeout;
+        let attempt_min = (attempt == ATTEMPT_TIMEOUT).then_some(attempt);
+        Self { attempt, attempt_min, session_ttl: options.session_ttl }
     }
+
+    /// Gives the next attempts twice as long as this one took. Otherwise every attempt would end
+    /// just before a slow cluster answers.
+    fn on_answer(&mut self, took: Duration) {
+        let Some(shortest) = self.attempt_min else { return };
+        let shortened = self.attempt.saturating_sub(self.attempt / 4);
+        self.attempt = shortened.max(took * 2).clamp(shortest, shortest * STRETCH_MAX);
+    }
+}
+
+/// Returns whether the node worked on a request until it answered, or ran out of time for it.
+fn took_its_time(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Ok(_)
+            | Err(ClientError::Unknown(Uncertainty::Timeout)
+                | ClientError::Rejected(Rejection::TimedOut))
+    )
 }
 
 /// All calls of one client.
@@ -344,7 +368,7 @@ impl Calls {
         wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, group, operation }));
         let due = after(now, timeout.saturating_add(LATE_MAX));
         link.waits += usize::from(matches!(&sent, Sent::Call(call) if call.kind.is_wait()));
-        link.sent.insert(number, InFlight { sent, due });
+        link.sent.insert(number, InFlight { sent, sent_at: now, due });
     }
 
     /// Processes bytes received from the link.
@@ -367,7 +391,14 @@ impl Calls {
                     answered += 1;
                     link.answered_together = answered;
 
-                    match link.sent.remove(&number).ok_or(ProtocolError::Number(number))?.sent {
+                    let InFlight { sent, sent_at, .. } =
+                        link.sent.remove(&number).ok_or(ProtocolError::Number(number))?;
+                    let is_wait = matches!(&sent, Sent::Call(call) if call.kind.is_wait());
+                    if !is_wait && took_its_time(&outcome) {
+                        self.timeouts.on_answer(now.saturating_duration_since(sent_at));
+                    }
+
+                    match sent {
                         Sent::Opening => self.opened(outcome, now),
                         Sent::Call(call) if call.group().is_some() => {
                             self.on_routed_answer(call, outcome, now);

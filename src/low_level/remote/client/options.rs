@@ -8,6 +8,8 @@ use tokio::sync::Semaphore;
 
 use crate::low_level::remote::wire::GREETING_BYTES_MAX;
 
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The limits and timeouts of a remote client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "service", derive(serde::Serialize))]
@@ -22,7 +24,7 @@ pub struct RemoteOptions {
     pub request_timeout: Duration,
     /// How long to wait for one node before trying another. It applies to greetings, reads and
     /// commands in the session. Keep it longer than an election, or calls move from node to node
-    /// while there is no leader. Default 2 s.
+    /// while there is no leader. Default 2 s, which grows to at most 16 s while answers are slow.
     pub attempt_timeout: Duration,
     /// How long the session survives without use, measured in log time. The next command then opens
     /// a new one. Keep it longer than any call: a command retried after its session expired ends as
@@ -44,7 +46,7 @@ impl RemoteOptions {
             cluster,
             group: GroupId::default(),
             request_timeout: Duration::from_secs(5),
-            attempt_timeout: Duration::from_secs(2),
+            attempt_timeout: ATTEMPT_TIMEOUT,
             session_ttl: Duration::from_secs(600),
             requests_max: 1024,
             frame_bytes_max: 8 << 20,

@@ -35,7 +35,8 @@ async fn run(kind: fn(Payload) -> CallKind, outcomes: &[Outcome]) -> (Outcome, V
     let script =
         Script { outcomes: Mutex::new(outcomes.to_vec().into()), attempts: Mutex::default() };
     let script = Arc::new(script);
-    let sessions = Sessions::new(Timeouts { attempt: minute, session_ttl: minute }, 1);
+    let sessions =
+        Sessions::new(Timeouts { attempt: minute, attempt_min: None, session_ttl: minute }, 1);
 
     let outcome =
         sessions.channel(GROUP, script.clone()).call(kind(Payload::default()), minute).await;

@@ -109,7 +109,7 @@ fn serves_clients_round_robin_regardless_of_backlog() {
 fn client_window_applies_only_under_contention() {
     let mut queue = queue(1 << 20);
     let command = COMMAND_HEADER_LEN + 100;
-    let far = NOW.after(PATIENCE);
+    let far = NOW.after(RECENT * 3);
     let fitting = WINDOW_MIN / command;
     for name in 0..1000 {
         begin_open(&mut queue, 1, name, 100, far);

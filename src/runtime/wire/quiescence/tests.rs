@@ -16,7 +16,7 @@ struct Side {
 }
 
 fn reach(epoch: Option<u64>, nanos: u64) -> Reach {
-    Reach { is_plain_node: false, epoch, alive: Some((LIFE, Time::from_nanos(nanos))), stretch: 0 }
+    Reach { epoch, alive: Some((LIFE, Time::from_nanos(nanos))), ..Reach::default() }
 }
 
 impl Side {

@@ -99,7 +99,7 @@ impl<M: StateMachine> Applier<M> {
             self.skipped = None;
             self.inbox.waiters.skip(slot);
             self.inbox.shared.unapplied.forget_through(slot);
-            self.note_state_change();
+            self.note_state_change(slot);
             self.note_restored().await;
             if is_incomplete {
                 Box::pin(self.mark_complete()).await?;

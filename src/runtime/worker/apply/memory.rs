@@ -1,4 +1,5 @@
-//! Reports the size of the state to the memory guard.
+//! Reports the size of the state to the memory guard, and to the driver, which replaces a snapshot
+//! that has become too large.
 //!
 //! A state machine gives its size after each slot. An app's state is measured some time after it has
 //! changed, and sooner the less room is left.
@@ -6,12 +7,13 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use paxos_core::ids::Time;
+use paxos_core::ids::{Slot, Time};
 use tokio::task::JoinHandle;
 
 use super::{Applier, SWEEP_INTERVAL};
 use crate::base::audit::{Measurement, Replayable, Subject};
 use crate::base::blocking::spawn_blocking;
+use crate::runtime::shared::Shared;
 use crate::types::capacity::{MemoryAccount, MemoryGuard, MemoryUsage};
 use crate::types::machine::StateMachine;
 
@@ -29,13 +31,19 @@ const STATE_BYTES_MIN: u64 = 64 << 10;
 const COST_NOTICED: Duration = Duration::from_millis(5);
 /// The longest delay, except for such measurements. The limit may have been lowered meanwhile.
 const DELAY_MAX: Duration = Duration::from_secs(10);
+/// Measuring only to find deleted data takes at most one part in this many of the time.
+const SHRINKING_TIME_SHARE: u32 = 1000;
 
 pub(super) struct StateMemory {
     account: MemoryAccount,
     sample_at: Time,
-    /// The state of an app, if there is a quota.
+    /// Whether the state machine has given its size, so that zero means an empty state.
+    gives_size: bool,
+    /// The state of an app.
     app: Option<Arc<dyn Replayable>>,
     last: Measurement,
+    /// The applied slot at the start of the last measurement.
+    measured_slot: Slot,
     /// Whether the app has changed since the start of the last measurement.
     has_changed: bool,
     /// The measurement of a fork.
@@ -48,10 +56,11 @@ impl StateMemory {
         account.set(machine.memory_bytes());
 
         let access = machine.state_access().filter(|access| access.subject == Subject::App);
-        let access = access.filter(|_| guard.usage().quota_bytes.is_some());
         Self {
             account,
             sample_at: Time::ZERO,
+            gives_size: machine.memory_bytes() > 0,
+            measured_slot: Slot::ZERO,
             app: access.map(|access| access.replayable),
             last: Measurement::default(),
             has_changed: false,
@@ -59,15 +68,23 @@ impl StateMemory {
         }
     }
 
-    fn record(&mut self, measurement: Option<Measurement>) {
-        self.last = measurement.unwrap_or(self.last);
-        self.account.set(self.last.bytes);
+    fn record(&mut self, measurement: Option<Measurement>, shared: &Shared) {
+        let Some(measurement) = measurement else { return };
+        self.last = measurement;
+        self.account.set(measurement.bytes);
+
+        shared.state_size.set(measurement.bytes, self.measured_slot);
+        if shared.state_size.is_wanted() {
+            shared.wake();
+        }
     }
 
     /// Returns the time from a change of the app to its measurement.
     fn delay(&self, usage: &MemoryUsage) -> Duration {
         let Measurement { bytes, cost } = self.last;
-        let quota = usage.quota_bytes.unwrap_or_default();
+        let Some(quota) = usage.quota_bytes else {
+            return DELAY_MAX.max(cost * SHRINKING_TIME_SHARE);
+        };
         let room = quota.saturating_sub(usage.data_bytes);
         let filling = Duration::from_micros(room / GROWTH_BYTES_PER_MICROSECOND).min(DELAY_MAX);
 
@@ -78,9 +95,8 @@ impl StateMemory {
 
     /// Returns whether the process is too small for its states to be near the quota.
     fn is_needless(&self, usage: &MemoryUsage) -> bool {
-        let Some((resident, quota)) = usage.resident_bytes.zip(usage.quota_bytes) else {
-            return false;
-        };
+        let Some(quota) = usage.quota_bytes else { return true };
+        let Some(resident) = usage.resident_bytes else { return false };
 
         // A group that stays idle is not measured later, so cheap measurements begin early.
         let divisor = if self.last.cost > COST_NOTICED { 4 } else { 16 };
@@ -89,8 +105,8 @@ impl StateMemory {
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Accounts for a change of the state.
-    pub(super) fn note_state_change(&mut self) {
+    /// Accounts for a change of the state in `slot`.
+    pub(super) fn note_state_change(&mut self, slot: Slot) {
         let memory = &mut self.memory;
         let guard = &self.inbox.shared.meters.memory;
         let now = self.inbox.slice_started_at;
@@ -100,7 +116,12 @@ impl<M: StateMachine> Applier<M> {
         }
 
         if memory.app.is_none() {
-            memory.account.set(self.machine.memory_bytes());
+            let bytes = self.machine.memory_bytes();
+            memory.account.set(bytes);
+            memory.gives_size |= bytes > 0;
+            if memory.gives_size {
+                self.inbox.shared.state_size.set(bytes, slot);
+            }
         } else if !core::mem::replace(&mut memory.has_changed, true) && memory.running.is_none() {
             self.schedule_measurement();
         }
@@ -116,25 +137,27 @@ impl<M: StateMachine> Applier<M> {
     pub(super) async fn measure_state(&mut self) {
         let memory = &mut self.memory;
         let Some(app) = memory.app.clone() else { return };
+        let shared = Arc::clone(&self.inbox.shared);
 
         if let Some(finished) = memory.running.take_if(|running| running.is_finished()) {
-            memory.record(finished.await.ok().flatten());
+            memory.record(finished.await.ok().flatten(), &shared);
         } else if memory.running.is_none() {
             memory.has_changed = false;
-            if memory.is_needless(&self.inbox.shared.meters.memory.usage()) {
+            if memory.is_needless(&shared.meters.memory.usage()) && !shared.state_size.is_wanted() {
                 return;
             }
 
+            memory.measured_slot = self.applied;
             if let Some(fork) = app.fork() {
                 memory.running = Some(spawn_blocking(move || fork.measure(u64::MAX)));
             } else if memory.last.cost <= COST_NOTICED
                 && let Some(measurement) = app.measure(INLINE_VALUES_MAX)
             {
-                memory.record(Some(measurement));
+                memory.record(Some(measurement), &shared);
             } else {
                 let measuring = spawn_blocking(move || app.measure(u64::MAX));
                 let measured = self.inbox.drive(measuring).await;
-                memory.record(measured.ok().and_then(Result::ok).flatten());
+                memory.record(measured.ok().and_then(Result::ok).flatten(), &shared);
             }
         }
 

@@ -33,7 +33,7 @@ impl LocalReplica<'_> {
         host: ReplicaId,
         request: &[u8],
     ) -> Result<Bytes, CallError> {
-        self.ask(host, PART, request, self.groups.settings.node.request_timeout).await
+        self.ask(host, PART, request, self.groups.hosts.request_timeout()).await
     }
 
     /// Returns whether a peer has read back a whole state that is newer than this replica's.

@@ -10,7 +10,7 @@ use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
 use super::connection::{COMMAND_TIMEOUT, exchange};
-use super::settings::{REQUEST_TIMEOUT, wal_options};
+use super::settings::wal_options;
 use crate::operations::admin::{
     Answer, ChangeRequest, LostGroupReport, MembersReport, OfflineExport, RecoveryMethod,
     RecoveryRequest, Request,
@@ -42,11 +42,11 @@ pub(crate) struct Saved {
 }
 
 /// Returns a time before the start of a backup, from its name. Each world begins at midnight.
-fn start_of_backup(prefix: &str) -> Option<Duration> {
+fn start_of_backup(prefix: &str, request_timeout: Duration) -> Option<Duration> {
     let digits: u64 = prefix.split_once('T')?.1.get(..6)?.parse().ok()?;
     let seconds = digits / 10_000 * 3600 + digits / 100 % 100 * 60 + digits % 100;
     // A backup gets its name after it has read the catalog.
-    Duration::from_secs(seconds).checked_sub(REQUEST_TIMEOUT)
+    Duration::from_secs(seconds).checked_sub(request_timeout)
 }
 
 pub(crate) async fn members(node: &Node) -> Option<Box<MembersReport>> {
@@ -167,7 +167,8 @@ impl Site {
         let saved = |prefix: &str| {
             let cluster = *super::remedies::clusters_in(prefix).first()?;
             let location = format!("{}/{}", self.bucket.url(), prefix.trim_end_matches('/'));
-            let began = start_of_backup(prefix).filter(|_| !self.has_begun(Action::ClockJump));
+            let began = start_of_backup(prefix, self.request_timeout_max());
+            let began = began.filter(|_| !self.has_begun(Action::ClockJump));
             let heads = self.history.borrow().heads_at(cluster, began.unwrap_or_default());
             Some(Saved { location, disk: None, cluster, heads })
         };

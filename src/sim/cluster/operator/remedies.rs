@@ -69,13 +69,16 @@ impl Remedy {
 pub(super) type Remedies = &'static [(Remedy, u64)];
 
 /// Returns whether a warning may outlast the faults. A log's clock never goes back, the operator has
-/// no further zones, `image_failed` stays for 15 minutes, and backups have a check of their own.
+/// no further zones, `image_failed` stays for 15 minutes and a measured delay for half of one, and
+/// backups have a check of their own.
 pub(super) fn may_last(name: &str) -> bool {
     matches!(
         name,
         "clock"
             | "groups_zone_dependent"
             | "image_failed"
+            | "slow_disk"
+            | "slow_network"
             | "backup_failed"
             | "backup_slow"
             | "backup_unverified"
@@ -108,6 +111,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "memory_low"
         | "state_not_recorded"
         | "state_not_compared"
+        | "link_refused"
+        | "overloaded"
         | "state_pauses" => &[],
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],

@@ -12,7 +12,8 @@ use crate::sim::cluster::world::SimCarrier;
 
 pub(super) const PORT: u16 = 7000;
 pub(super) const SHARED_NAME: &str = "nodes";
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const STRETCHED_REQUEST_TIMEOUT: Duration = Duration::from_secs(16);
 
 const OLD_SECRET: &str = "a simulated cluster was founded with this text";
 const NEW_SECRET: &str = "and its operator has changed it to that one";
@@ -33,12 +34,12 @@ impl Site {
     }
 
     pub(crate) fn client_settings(&self) -> Settings {
-        Settings { dir: None, ..shared_settings(&self.config()) }
+        Settings { dir: None, ..self.shared_settings(&self.config()) }
     }
 
     pub(super) fn settings(&self, node: &Node, config: &Config) -> Settings {
         let setup = &self.setup;
-        let mut settings = shared_settings(config).listen(format!("0.0.0.0:{PORT}"));
+        let mut settings = self.shared_settings(config).listen(format!("0.0.0.0:{PORT}"));
         let is_usual = node.role.get() == Role::Listed && config.peers == self.config().peers;
         if !is_usual || node.index.is_multiple_of(2) {
             settings.advertise = Some(node.address());
@@ -73,15 +74,22 @@ impl Site {
         }
         settings
     }
-}
 
-fn shared_settings(config: &Config) -> Settings {
-    let parse = |text: &str| text.parse::<Secret>().expect("the text is strong enough");
-    let secret = parse(if config.has_new_secret { NEW_SECRET } else { OLD_SECRET });
+    /// Returns the longest time that a request can take.
+    pub(super) fn request_timeout_max(&self) -> Duration {
+        if self.setup.has_slow_spells { STRETCHED_REQUEST_TIMEOUT } else { REQUEST_TIMEOUT }
+    }
 
-    let mut settings = Settings::new(DIR, &config.peers, secret).carrier(SimCarrier);
-    settings.previous_secret = config.has_new_secret.then(|| parse(OLD_SECRET));
-    settings.node.request_timeout = REQUEST_TIMEOUT;
-    settings.node.shutdown_timeout = Duration::from_secs(1);
-    settings
+    fn shared_settings(&self, config: &Config) -> Settings {
+        let parse = |text: &str| text.parse::<Secret>().expect("the text is strong enough");
+        let secret = parse(if config.has_new_secret { NEW_SECRET } else { OLD_SECRET });
+
+        let mut settings = Settings::new(DIR, &config.peers, secret).carrier(SimCarrier);
+        settings.previous_secret = config.has_new_secret.then(|| parse(OLD_SECRET));
+        if !self.setup.has_slow_spells {
+            settings.node.request_timeout = REQUEST_TIMEOUT;
+            settings.node.shutdown_timeout = Duration::from_secs(1);
+        }
+        settings
+    }
 }

@@ -56,7 +56,8 @@ pub(super) async fn restore_elsewhere(site: &Site, rng: &mut Rng) -> Done {
     let is_done = becomes_ready(site, first).await && is_restored;
     linger(rng).await;
 
-    for (node, config) in lost.iter().zip(configs) {
+    // A machine that another step has only just provided was never started.
+    for (node, config) in lost.iter().zip(configs).filter(|(_, config)| !config.peers.is_empty()) {
         site.start_with(node, config);
     }
     let have_stopped = || lost.iter().all(|node| node.process().is_none());

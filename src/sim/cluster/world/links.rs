@@ -15,6 +15,12 @@ pub(super) type MachineId = usize;
 pub(super) struct Interface {
     pub(super) address: IpAddr,
     pub(super) is_on: bool,
+    /// The milliseconds that the machine adds to each path from it or to it.
+    pub(super) distance: u64,
+    /// The rate at which it sends, if that is limited.
+    pub(super) bytes_per_milli: Option<u64>,
+    /// When it will have sent all that it was given, in microseconds.
+    idle_at: u64,
 }
 
 pub(super) struct Links {
@@ -44,7 +50,13 @@ impl Links {
 
     pub(super) fn add_machine(&mut self) -> MachineId {
         let address = self.new_address();
-        self.interfaces.push(Interface { address, is_on: true });
+        self.interfaces.push(Interface {
+            address,
+            is_on: true,
+            distance: 0,
+            bytes_per_milli: None,
+            idle_at: 0,
+        });
         self.interfaces.len() - 1
     }
 
@@ -63,7 +75,17 @@ impl Links {
     /// Draws a one-way delay, which is never zero.
     pub(super) fn delay(&mut self, from: MachineId, to: MachineId) -> u64 {
         let extra = self.extra_delays.get(&(from, to)).unwrap_or(&0);
-        self.rng.between(1, DELAY_MILLIS_MAX) + extra
+        let distance = self.interfaces[from].distance + self.interfaces[to].distance;
+        self.rng.between(1, DELAY_MILLIS_MAX) + extra + if from == to { 0 } else { distance }
+    }
+
+    /// Queues `bytes` behind all that `from` is sending, and returns when they have left it.
+    pub(super) fn transmit(&mut self, now: u64, from: MachineId, bytes: usize) -> u64 {
+        let interface = &mut self.interfaces[from];
+        let Some(bytes_per_milli) = interface.bytes_per_milli else { return now };
+        interface.idle_at =
+            interface.idle_at.max(now * 1000) + bytes as u64 * 1000 / bytes_per_milli;
+        interface.idle_at / 1000
     }
 
     pub(super) fn set_extra_delay(&mut self, from: MachineId, to: MachineId, extra: u64) {

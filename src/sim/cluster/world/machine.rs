@@ -25,8 +25,20 @@ struct State {
     disk: SimFs,
     /// By how many milliseconds the wall clock is ahead.
     clock_error: AtomicI64,
+    /// The milliseconds that a slow disk adds to each write of the log.
+    write_delay: AtomicU64,
     power_cuts: AtomicU64,
     is_power_cut_planned: AtomicBool,
+}
+
+/// How much slower than usual a machine's links and disk are.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Speeds {
+    /// What it adds to each path from it or to it.
+    pub(crate) distance_millis: u64,
+    /// The rate at which it sends, if that is limited.
+    pub(crate) megabits_per_second: Option<u64>,
+    pub(crate) write_millis: u64,
 }
 
 impl Machine {
@@ -38,6 +50,7 @@ impl Machine {
             name,
             disk: SimFs::for_machine(id as u64 + 1),
             clock_error: AtomicI64::new(0),
+            write_delay: AtomicU64::new(0),
             power_cuts: AtomicU64::new(0),
             is_power_cut_planned: AtomicBool::new(false),
         }))
@@ -75,6 +88,19 @@ impl Machine {
         }
         network.links.interfaces[self.0.id].address = address;
         network.silence(self.0.id, None);
+    }
+
+    pub(crate) fn set_speeds(&self, speeds: Speeds) {
+        self.0.write_delay.store(speeds.write_millis, Relaxed);
+
+        let mut network = self.world().network();
+        let interface = &mut network.links.interfaces[self.0.id];
+        interface.distance = speeds.distance_millis;
+        interface.bytes_per_milli = speeds.megabits_per_second.map(|megabits| megabits * 125);
+    }
+
+    pub(super) fn write_delay(&self) -> Duration {
+        Duration::from_millis(self.0.write_delay.load(Relaxed))
     }
 
     pub(crate) fn disk(&self) -> SimFs {

@@ -37,7 +37,7 @@ use paxos_transport_quic::CustomCarrier;
 
 pub(crate) use self::carrier::SimCarrier;
 pub(crate) use self::failure::WorldFailure;
-pub(crate) use self::machine::Machine;
+pub(crate) use self::machine::{Machine, Speeds};
 use self::names::Names;
 use self::network::Network;
 pub(crate) use self::process::{FrozenClock, Process};

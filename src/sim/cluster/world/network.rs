@@ -283,7 +283,9 @@ impl Network {
         }
 
         let previous = receiver.in_transit.back().map_or(0, |(arrival, _)| *arrival);
-        let arrival = previous.max(now + self.links.delay(from, receiver.machine));
+        let bytes = if let Segment::Data(bytes) = segment { bytes } else { 0 };
+        let departure = self.links.transmit(now, from, bytes);
+        let arrival = previous.max(departure + self.links.delay(from, receiver.machine));
         receiver.in_transit.push_back((arrival, segment));
         if arrival != previous {
             self.endpoints[receiver.process].arrivals.push(Reverse((arrival, sender ^ 1)));

@@ -3,6 +3,7 @@
 mod network;
 mod nodes;
 mod processes;
+mod slowness;
 
 use core::time::Duration;
 

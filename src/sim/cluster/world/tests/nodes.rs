@@ -21,13 +21,13 @@ impl App for Counter {
 }
 
 /// Adds three machines that share the name `nodes`.
-fn add_machines(world: &World) -> [Machine; 3] {
+pub(super) fn add_machines(world: &World) -> [Machine; 3] {
     let machines = ["a", "b", "c"].map(|name| world.add_machine(name));
     world.set_name("nodes", &machines.each_ref().map(Machine::address));
     machines
 }
 
-fn settings() -> Settings {
+pub(super) fn settings() -> Settings {
     let secret: crate::Secret = "the secret of a cluster that is only simulated".parse().unwrap();
     let mut settings = Settings::new("/data", ["nodes:7000"], secret);
     settings.expected_peers = 3;

@@ -1,0 +1,32 @@
+//! Changes a running replica's timeouts, so that a host can adapt them to its network and disks.
+//!
+//! Safety depends on none of them. See "Timers" in protocol.md.
+
+use super::Replica;
+use crate::config::{Config, ConfigError};
+
+impl Replica {
+    /// Adopts `election_timeout`, `election_jitter`, `disk_stall`, `retransmit_interval`,
+    /// `fetch_timeout` and `quorum_read_timeout` from `config`, and ignores its other settings.
+    /// A timer that is already running keeps its deadline.
+    ///
+    /// # Errors
+    ///
+    /// Changes nothing if a timeout is out of range ([`Config::check_for`]).
+    pub fn set_timeouts(&mut self, config: &Config) -> Result<(), ConfigError> {
+        let config = Config {
+            election_timeout: config.election_timeout,
+            election_jitter: config.election_jitter,
+            disk_stall: config.disk_stall,
+            retransmit_interval: config.retransmit_interval,
+            fetch_timeout: config.fetch_timeout,
+            quorum_read_timeout: config.quorum_read_timeout,
+            ..self.config.clone()
+        };
+        config.check_for(self.membership())?;
+
+        self.pacemaker.set_timeouts(&config);
+        self.config = config;
+        Ok(())
+    }
+}

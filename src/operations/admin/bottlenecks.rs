@@ -1,0 +1,102 @@
+//! Names what is slow, with its figure: a round trip, a disk, the rate of commands or a transfer.
+
+use core::time::Duration;
+
+use paxos_core::ids::Slot;
+
+use crate::base::problem::Problem;
+use crate::runtime::status::{Published, Slowness};
+
+/// The problems that a host's main group reports for all of its groups.
+#[cfg(feature = "service")]
+pub(crate) const HOST_WIDE: [&str; 3] = ["slow_network", "slow_disk", "link_refused"];
+
+/// With so many committed slots left to apply, the state machine is what limits the rate.
+const APPLY_BACKLOG_SLOTS: u64 = 4;
+
+pub(super) fn problems(published: &Published, applied: Slot) -> impl Iterator<Item = Problem> {
+    let progress = &published.progress;
+    let refusal = progress.refusal.as_ref().map(|cause| {
+        let remedy = "check the secret or certificates, and the cluster's name, on both nodes";
+        Problem::warning("link_refused", cause, remedy)
+    });
+
+    let slowness = &progress.slowness;
+    let found =
+        [refusal, slow_network(slowness), slow_disk(slowness), overload(published, applied)];
+    found.into_iter().flatten()
+}
+
+fn slow_network(slowness: &Slowness) -> Option<Problem> {
+    let (round_trip, peer) = slowness.round_trip?;
+    let cause =
+        format!("a round trip to {peer} takes about {}, {}", time(round_trip), effect(slowness));
+    let remedy = if slowness.is_timeout_fixed {
+        "unset `election_timeout`, so that it follows the round trip, or raise it"
+    } else {
+        "check the network and that peer's load, or set `preset = \"wan\"` if the distance is intended"
+    };
+    Some(Problem::warning("slow_network", cause, remedy))
+}
+
+fn slow_disk(slowness: &Slowness) -> Option<Problem> {
+    let write = slowness.write?;
+    let cause = format!(
+        "the disk is slow: an fsync of the log takes {}, {}",
+        time(write),
+        effect(slowness)
+    );
+    Some(Problem::warning("slow_disk", cause, "check the disk and its load, or use a faster one"))
+}
+
+fn effect(slowness: &Slowness) -> String {
+    let timeout = time(slowness.election_timeout);
+    if slowness.is_timeout_fixed {
+        format!("but `election_timeout` is set to {timeout}")
+    } else {
+        format!("so the election timeout is now {timeout}")
+    }
+}
+
+fn overload(published: &Published, applied: Slot) -> Option<Problem> {
+    let rate = bytes(published.progress.overload?);
+    let limit = if published.status.committed.distance_from(applied) >= APPLY_BACKLOG_SLOTS {
+        "the state machine applies"
+    } else if published.progress.slowness.write.is_some() {
+        "the disks store"
+    } else {
+        "the links to the other voters, or their disks, take"
+    };
+
+    let cause =
+        format!("{limit} {rate} of this node's commands a second, and the excess is refused");
+    Some(Problem::warning("overloaded", cause, "send less, or add capacity there"))
+}
+
+/// Describes how far a replica has come in catching up.
+pub(super) fn catch_up_progress(published: &Published, applied: Slot) -> String {
+    if let Some(receiving) = &published.snapshots.receiving {
+        let held = bytes(receiving.held_bytes);
+        let total = bytes(receiving.bytes);
+        return format!("it has received {held} of {total} of a snapshot from {}", receiving.from);
+    }
+
+    let known = published.progress.known_committed.max(applied);
+    format!("it has applied {} of {} slots", applied.number(), known.number())
+}
+
+/// Rounds a time to the precision of its measurement.
+fn time(duration: Duration) -> String {
+    match duration.as_millis() {
+        millis @ ..995 => format!("{} ms", (millis + 5) / 10 * 10),
+        _ => format!("{:.1} s", duration.as_secs_f64()),
+    }
+}
+
+fn bytes(count: u64) -> String {
+    match count {
+        ..10_000 => format!("{count} bytes"),
+        10_000..1_000_000 => format!("{} kB", count / 1000),
+        _ => format!("{}.{} MB", count / 1_000_000, count / 100_000 % 10),
+    }
+}

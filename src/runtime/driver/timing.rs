@@ -1,0 +1,193 @@
+//! Measures round trips, votes and transfers, and keeps the driver's timeouts stretched to fit.
+//!
+//! The driver's `config` and `options` hold the timeouts in effect. See rule E15 in protocol.md.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::config::Config;
+use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::message::{Body, Heartbeat, Message};
+use paxos_core::value::Value;
+
+use crate::base::delay::Delay;
+use crate::runtime::driver::Driver;
+use crate::runtime::status::Slowness;
+use crate::runtime::wire::in_transit::LARGE_BYTES;
+use crate::runtime::wire::round_trip::{RoundTrip, SendTimes};
+use crate::types::options::NodeOptions;
+use crate::types::options::timeouts::{Delays, Fixed, STRETCH_MAX, Timeouts};
+
+/// A request whose answer is being timed.
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    slot: Slot,
+    began: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct Timing {
+    timeouts: Timeouts,
+    delays: Delays,
+    sent: SendTimes,
+    /// A hosted group has none, because its host measures them.
+    round_trips: BTreeMap<ReplicaId, RoundTrip>,
+    /// The longest round trip, and its peer.
+    pub(super) farthest: Option<(Duration, ReplicaId)>,
+    /// A proposal that no peer has voted for yet.
+    proposal: Option<Probe>,
+    /// The time to the first vote for the last such proposal of this leadership.
+    vote: Option<Duration>,
+    /// The same for the recent ones.
+    votes: Delay,
+    /// The first request for the slot that is being fetched.
+    fetch: Option<Probe>,
+    transfer: Delay,
+}
+
+impl Timing {
+    pub(super) fn new(config: &Config, options: &NodeOptions) -> Self {
+        Self {
+            timeouts: Timeouts::new(config, options, Fixed::default()),
+            delays: Delays::default(),
+            sent: SendTimes::default(),
+            round_trips: BTreeMap::new(),
+            farthest: None,
+            proposal: None,
+            vote: None,
+            votes: Delay::default(),
+            fetch: None,
+            transfer: Delay::default(),
+        }
+    }
+
+    /// Starts timing a proposal, unless an earlier one still awaits a vote.
+    pub(super) fn on_proposed(&mut self, slot: Slot, now: Time) {
+        self.proposal.get_or_insert(Probe { slot, began: now });
+    }
+
+    pub(super) fn on_leader_change(&mut self) {
+        self.proposal = None;
+        self.vote = None;
+    }
+
+    pub(super) fn on_fetch(&mut self, slot: Slot, now: Time) {
+        if self.fetch.is_none_or(|probe| probe.slot != slot) {
+            self.fetch = Some(Probe { slot, began: now });
+        }
+    }
+
+    fn on_vote(&mut self, last: Slot, now: Time) {
+        if let Some(probe) = self.proposal.take_if(|probe| probe.slot <= last) {
+            self.vote = Some(now.since(probe.began));
+            self.votes.record(now.since(probe.began), now);
+        }
+    }
+
+    fn on_fetched(&mut self, first: Slot, values: &[Value], now: Time) {
+        if let Some(probe) = self.fetch.take_if(|probe| probe.slot == first)
+            && values.iter().map(Value::encoded_len).sum::<usize>() >= LARGE_BYTES
+        {
+            self.transfer.record(now.since(probe.began), now);
+        }
+    }
+
+    /// Returns the time after which a write of this node's own disk has stalled.
+    pub(super) fn disk_stall(&self) -> Duration {
+        self.timeouts.disk_stall(self.delays.write)
+    }
+
+    /// Returns the time that even a small command may take.
+    pub(super) fn latency(&self) -> Duration {
+        (self.delays.round_trip + self.delays.write) * 2
+    }
+
+    /// Returns the delays that call for a longer election timeout than is configured.
+    pub(super) fn slowness(&self) -> Slowness {
+        let Delays { round_trip, write, .. } = self.delays;
+        let is_slow = |delays| self.timeouts.stretch(&delays) > 1;
+        let is_far = is_slow(Delays { round_trip, ..Delays::default() });
+
+        Slowness {
+            round_trip: self.farthest.filter(|_| is_far),
+            write: is_slow(Delays { write, ..Delays::default() }).then_some(write),
+            election_timeout: self.timeouts.config(&self.delays).election_timeout,
+            is_timeout_fixed: self.timeouts.fixed.election_timeout,
+        }
+    }
+}
+
+impl Driver {
+    /// Keeps these timeouts from being stretched. Call it before the first poll.
+    pub(crate) fn fix_timeouts(&mut self, fixed: Fixed) {
+        self.timing.timeouts = Timeouts::new(&self.config, &self.options, fixed);
+    }
+
+    /// Records a heartbeat of a replica that sends each of them, as all but hosted groups do.
+    pub(super) fn time_heartbeat(&mut self, heartbeat: &Heartbeat, now: Time) {
+        let timing = &mut self.timing;
+        let Config { heartbeat_interval, election_timeout, .. } = timing.timeouts.configured;
+        timing.sent.record(heartbeat.sequence, election_timeout.saturating_mul(STRETCH_MAX), now);
+
+        timing.round_trips.retain(|peer, _| self.replica.peers().contains(peer));
+        timing.farthest = None;
+        for (peer, round_trip) in &mut timing.round_trips {
+            round_trip.on_tick(heartbeat_interval, now);
+            timing.farthest = timing.farthest.max(Some((round_trip.get(now), *peer)));
+        }
+    }
+
+    /// Completes the measurement that a peer's message answers, if there is one.
+    pub(super) fn time_answer(&mut self, from: ReplicaId, message: &Message, now: Time) {
+        let timing = &mut self.timing;
+        if let Body::Accepted(accepted) = &message.body {
+            timing.on_vote(accepted.last, now);
+        } else if let Body::Fetched(fetched) = &message.body {
+            timing.on_fetched(fetched.first, &fetched.values, now);
+        } else if let Body::Heartbeat(heartbeat) = &message.body
+            && self.hosted.is_none()
+            && let Some(echo) = heartbeat.echoes.iter().find(|echo| echo.peer == self.id)
+            && echo.incarnation == self.incarnation
+        {
+            timing.round_trips.entry(from).or_default().on_echo(echo.sequence, &timing.sent, now);
+        }
+    }
+
+    /// Fits the timeouts to the measurements. Call it before the replica's timers run.
+    pub(super) fn stretch_timeouts(&mut self, now: Time) {
+        let write = self.shared.meters.write_time.get();
+        let delays = Delays {
+            round_trip: self.timing.farthest.map(|(time, _)| time).unwrap_or_default(),
+            write,
+            vote: self.leads.then(|| self.vote_time(write, now)),
+            transfer: self.timing.transfer.get(now),
+        };
+        self.timing.delays = delays;
+
+        let config = self.timing.timeouts.config(&delays);
+        if config != self.config && self.replica.set_timeouts(&config).is_ok() {
+            self.failover.set_grace(config.election_timeout);
+            self.queue.set_open_timeout(config.election_timeout);
+            self.snapshots.set_patience(config.election_timeout);
+            self.config = config;
+        }
+
+        self.options.request_timeout = self.timing.timeouts.request_timeout(&delays);
+        self.shared.set_request_timeout(self.options.request_timeout);
+        // A stretched timeout would allow a longer queue, which lengthens the round trip in turn.
+        let configured = self.timing.timeouts.request_timeout(&Delays::default());
+        self.queue.drain.set_timeout(configured, self.timing.latency());
+    }
+
+    /// Returns the time that the fastest other voter needs for a vote, as far as this leader knows.
+    fn vote_time(&self, write: Duration, now: Time) -> Duration {
+        if self.replica.membership().voters().len() == 1 {
+            // Nobody could take over.
+            return write.max(self.disk.waited(now));
+        }
+
+        let waited = self.timing.proposal.map(|probe| now.since(probe.began));
+        let measured = self.timing.vote.unwrap_or(write).max(self.timing.votes.get(now));
+        measured.max(waited.unwrap_or_default())
+    }
+}

@@ -1,0 +1,140 @@
+//! Withholds a second copy of large values while the first is probably still on its way. Rule F8.
+//!
+//! The replica repeats an unanswered `Accept` or `Fetch` on a timer. On a narrow link each copy would
+//! delay the next answer, and so cause more copies.
+//!
+//! # Invariants
+//!
+//! - Only a frame that repeats a slot is withheld, and for at most [`PATIENCE_MAX`] without progress.
+
+use core::ops::RangeInclusive;
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use paxos_core::ids::{Slot, Time};
+
+/// A smaller frame is cheap to repeat.
+pub(crate) const LARGE_BYTES: usize = 16 << 10;
+/// The rate until one is measured: 10 Mbit/s, shared by two peers.
+const FIRST_BYTES_PER_SECOND: u64 = 625_000;
+const PATIENCE_MIN: Duration = Duration::from_millis(50);
+const PATIENCE_MAX: Duration = Duration::from_secs(4);
+/// Further frames are not remembered, and so may be repeated.
+const FRAMES_MAX: usize = 1024;
+
+#[derive(Debug)]
+struct Sent {
+    slots: RangeInclusive<Slot>,
+    bytes: usize,
+}
+
+/// The large frames that one link has taken, and that the peer has not answered.
+#[derive(Debug, Default)]
+pub(crate) struct InTransit {
+    frames: VecDeque<Sent>,
+    /// When the first of them was sent or repeated, or the one before it was answered.
+    since: Time,
+    /// The copies since the last answer.
+    repeats: u32,
+    bytes_per_second: Option<u64>,
+}
+
+impl InTransit {
+    /// Returns whether to send a large frame with the values of `slots`, and records it if so.
+    pub(crate) fn admit(&mut self, slots: RangeInclusive<Slot>, bytes: usize, now: Time) -> bool {
+        if self.frames.is_empty() {
+            self.since = now;
+        }
+        if !self.frames.iter().any(|sent| sent.slots.contains(slots.start())) {
+            self.frames.truncate(FRAMES_MAX - 1);
+            self.frames.push_back(Sent { slots, bytes });
+            return true;
+        }
+
+        let is_overdue = now.since(self.since) >= self.patience();
+        if is_overdue {
+            self.since = now;
+            self.repeats += 1;
+        }
+        is_overdue
+    }
+
+    /// Returns twice the time that the first frame should take, doubled again for each copy.
+    fn patience(&self) -> Duration {
+        let bytes = self.frames.front().map_or(0, |sent| sent.bytes as u64);
+        let rate = self.bytes_per_second.unwrap_or(FIRST_BYTES_PER_SECOND);
+        let expected = Duration::from_micros(bytes * 1_000_000 / rate.max(1));
+        (expected.max(PATIENCE_MIN) * (2 << self.repeats.min(8))).min(PATIENCE_MAX)
+    }
+
+    /// Forgets frames that may have been discarded before they reached the link.
+    pub(crate) fn forget_through(&mut self, slot: Slot) {
+        self.frames.retain(|sent| *sent.slots.end() > slot);
+    }
+
+    /// Records that the peer has voted in `slot` or has committed it. An earlier frame has then
+    /// arrived, or is lost.
+    pub(crate) fn on_reached(&mut self, slot: Slot, now: Time) {
+        let mut bytes = 0;
+        self.frames.retain(|sent| {
+            let is_answered = *sent.slots.start() <= slot;
+            bytes += if is_answered { sent.bytes } else { 0 };
+            !is_answered
+        });
+        if bytes == 0 {
+            return;
+        }
+
+        // Answers often arrive together, so the rate at most doubles with each.
+        let micros = now.since(self.since).as_micros().max(1);
+        let rate = u64::try_from(bytes as u128 * 1_000_000 / micros).unwrap_or(u64::MAX);
+        let rate_max = self.bytes_per_second.map_or(u64::MAX, |earlier| earlier.saturating_mul(2));
+        self.bytes_per_second = Some(rate.min(rate_max));
+        self.since = now;
+        self.repeats = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: usize = 500_000;
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO.after(Duration::from_millis(millis))
+    }
+
+    fn admits(link: &mut InTransit, slot: u64, millis: u64) -> bool {
+        link.admit(Slot::new(slot)..=Slot::new(slot), BYTES, at(millis))
+    }
+
+    /// Returns the times at which a copy passes, if one is offered every 100 ms.
+    fn copies(link: &mut InTransit, slot: u64, millis: core::ops::Range<u64>) -> Vec<u64> {
+        millis.step_by(100).filter(|millis| admits(link, slot, *millis)).collect()
+    }
+
+    #[test]
+    fn copies_back_off_but_never_end() {
+        let mut link = InTransit::default();
+        assert_eq!(copies(&mut link, 1, 0..13_000), [0, 1600, 4800, 8800, 12_800]);
+    }
+
+    #[test]
+    fn fast_link_repeats_soon() {
+        let mut link = InTransit::default();
+        assert!(admits(&mut link, 1, 0));
+        link.on_reached(Slot::new(1), at(5));
+        assert_eq!(copies(&mut link, 2, 100..500), [100, 200, 400]);
+    }
+
+    #[test]
+    fn new_slots_pass_and_so_does_one_that_the_peer_has_skipped() {
+        let mut link = InTransit::default();
+        assert!(admits(&mut link, 1, 0) && admits(&mut link, 2, 0));
+        assert!(!admits(&mut link, 1, 10));
+
+        link.on_reached(Slot::new(2), at(900));
+        assert!(admits(&mut link, 1, 900));
+    }
+}

@@ -1,0 +1,288 @@
+//! Three nodes with default settings, on slow networks and slow disks. `LOG=info` prints their logs.
+
+use core::time::Duration;
+
+use futures::future::join_all;
+use paxos_core::ballot::Ballot;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::SECOND;
+use super::nodes::{add_machines, settings};
+use crate::sim::cluster::world::{Machine, Process, Speeds, World, WorldOptions};
+use crate::{App, AppNode, ClientError, Context, Leadership, Problem, Rejection, Settings};
+
+const FAST: Speeds = Speeds { distance_millis: 0, megabits_per_second: None, write_millis: 0 };
+/// A round trip of 400 ms.
+const DISTANT: Speeds = Speeds { distance_millis: 100, ..FAST };
+const NARROW: Speeds = Speeds { megabits_per_second: Some(10), ..FAST };
+
+const fn slow_disk(write_millis: u64) -> Speeds {
+    Speeds { write_millis, ..FAST }
+}
+
+/// The texts that were added since the last empty one.
+#[derive(Default, Deserialize, Serialize)]
+struct Texts(Vec<String>);
+
+impl App for Texts {
+    type Command = String;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, text: String) {
+        if text.is_empty() { self.0 = Vec::new() } else { self.0.push(text) }
+    }
+}
+
+struct Member {
+    process: Process,
+    node: AppNode<Texts>,
+}
+
+impl Member {
+    async fn start(machine: &Machine, settings: Settings) -> Self {
+        let process = machine.start("node");
+        let node = process.spawn(async {
+            let node = crate::open(settings, Texts::default()).await.unwrap();
+            node.serve_clients();
+            node
+        });
+        Self { node: node.await.unwrap(), process }
+    }
+
+    async fn ready(&self) {
+        self.process.scope(self.node.ready()).await.unwrap().unwrap();
+    }
+
+    async fn add(&self, bytes: usize) -> Result<(), ClientError> {
+        self.process.scope(self.node.execute("x".repeat(bytes))).await.unwrap()
+    }
+
+    async fn count(&self) -> Result<usize, ClientError> {
+        self.process.scope(self.node.read(|texts| texts.0.len())).await.unwrap()
+    }
+
+    fn problem(&self, name: &str) -> Option<Problem> {
+        let report = self.process.enter(|| self.node.probes().report());
+        report.problems.into_iter().find(|problem| problem.name == name)
+    }
+
+    fn ballot_as_leader(&self) -> Option<Ballot> {
+        let leadership = *self.node.node()?.leadership().borrow();
+        if let Leadership::Leads(ballot) = leadership { Some(ballot) } else { None }
+    }
+}
+
+struct Cluster {
+    world: World,
+    machines: [Machine; 3],
+    members: Vec<Member>,
+}
+
+impl Cluster {
+    /// Starts the nodes, and does not wait for them.
+    fn start(speeds: Speeds, settings: &Settings) -> Self {
+        let log = std::env::var("LOG").ok().map(|level| level.parse().unwrap());
+        let world = World::with_options(1, WorldOptions { log, ..WorldOptions::default() });
+        let machines = add_machines(&world);
+        let mut cluster = Self { world, machines, members: Vec::new() };
+        cluster.set_speeds(speeds);
+
+        let starts =
+            cluster.machines.iter().map(|machine| Member::start(machine, settings.clone()));
+        cluster.members = cluster.run(join_all(starts));
+        cluster
+    }
+
+    fn ready(speeds: Speeds) -> Self {
+        let cluster = Self::start(speeds, &settings());
+        cluster.run(join_all(cluster.members.iter().map(Member::ready)));
+        cluster
+    }
+
+    fn set_speeds(&self, speeds: Speeds) {
+        self.machines.iter().for_each(|machine| machine.set_speeds(speeds));
+    }
+
+    fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        self.world.block_on(async { timeout(120 * SECOND, future).await }).unwrap().unwrap()
+    }
+
+    fn leader(&self) -> Option<(&Member, Ballot)> {
+        let running = self.members.iter().filter(|member| member.process.is_running());
+        running.filter_map(|member| Some((member, member.ballot_as_leader()?))).next()
+    }
+
+    /// Writes and reads at all nodes at once, five times. Returns the number of failures.
+    fn use_all_nodes(&self) -> usize {
+        let use_node = async |member: &Member| {
+            let mut failures = 0;
+            for _ in 0..5 {
+                failures += usize::from(member.add(10).await.is_err());
+                failures += usize::from(member.count().await.is_err());
+            }
+            failures
+        };
+        self.run(join_all(self.members.iter().map(use_node))).into_iter().sum()
+    }
+
+    /// Cuts the leader's power, and returns the time until there is another.
+    fn fail_over(&self) -> Duration {
+        self.leader().unwrap().0.process.machine().cut_power();
+        let began = self.world.now();
+        self.run(async {
+            while self.leader().is_none() {
+                sleep(SECOND / 100).await;
+            }
+        });
+        self.world.now().saturating_sub(began)
+    }
+}
+
+#[test]
+fn distant_nodes_serve_and_name_the_round_trip() {
+    let cluster = Cluster::ready(DISTANT);
+    assert_eq!(cluster.use_all_nodes(), 0);
+
+    for member in &cluster.members {
+        let cause = member.problem("slow_network").unwrap().cause;
+        let millis: u64 = cause.split_once("about ").unwrap().1[..3].parse().unwrap();
+        assert!((350..=460).contains(&millis), "{cause}");
+    }
+}
+
+#[test]
+fn election_timeout_that_was_set_holds_and_health_names_it() {
+    let mut settings = settings();
+    settings.config.election_timeout = SECOND * 2 / 5;
+    let cluster = Cluster::start(DISTANT, &settings);
+    cluster.world.run_for(30 * SECOND).unwrap();
+
+    let member = &cluster.members[0];
+    let cause = member.problem("slow_network").unwrap().cause;
+    assert!(cause.ends_with("but `election_timeout` is set to 400 ms"), "{cause}");
+
+    let remedy = member.problem("no_leader").unwrap().remedy;
+    assert!(!remedy.contains("recover"), "a majority answers: {remedy}");
+}
+
+#[test]
+fn leader_stays_when_all_disks_become_slow_and_health_names_them() {
+    for write_millis in [1200, 2500] {
+        let cluster = Cluster::ready(FAST);
+        assert_eq!(cluster.use_all_nodes(), 0);
+        let ballot = cluster.leader().unwrap().1;
+
+        cluster.set_speeds(slow_disk(write_millis));
+        cluster.use_all_nodes();
+        assert_eq!(cluster.use_all_nodes(), 0);
+        assert_eq!(cluster.leader().unwrap().1, ballot);
+
+        let cause = cluster.members[0].problem("slow_disk").unwrap().cause;
+        assert!(cause.contains(&format!("takes {}.", write_millis / 1000)), "{cause}");
+    }
+}
+
+#[test]
+fn leader_whose_disk_alone_stalls_steps_down() {
+    let cluster = Cluster::ready(FAST);
+    let (leader, ballot) = cluster.leader().unwrap();
+    leader.process.machine().set_speeds(slow_disk(60_000));
+
+    drop(cluster.run(async { timeout(SECOND, leader.add(10)).await }));
+    cluster.world.run_for(3 * SECOND).unwrap();
+    assert!(cluster.leader().unwrap().1.leader() != ballot.leader());
+}
+
+#[test]
+fn remote_client_is_served_by_slow_disks() {
+    let cluster = Cluster::ready(slow_disk(1000));
+    let acknowledged = cluster.run(async {
+        let client = crate::connect::<Texts>(settings()).await.unwrap();
+        let mut acknowledged = Vec::new();
+        for _ in 0..8 {
+            acknowledged.push(client.execute("x".to_owned()).await.is_ok());
+        }
+        acknowledged
+    });
+    assert_eq!(acknowledged[2..], [true; 6]);
+}
+
+#[test]
+fn dead_leader_of_a_slow_cluster_is_replaced_in_the_stated_time() {
+    let cluster = Cluster::ready(Speeds { write_millis: 1000, ..DISTANT });
+    cluster.use_all_nodes();
+
+    // Six seconds to notice, and then a campaign of a round trip and two pairs of writes.
+    let took = cluster.fail_over();
+    assert!(took < 11 * SECOND, "{took:?}");
+}
+
+#[test]
+fn failover_is_fast_again_after_a_slow_spell() {
+    let cluster = Cluster::ready(Speeds { write_millis: 1000, ..DISTANT });
+    cluster.use_all_nodes();
+    cluster.set_speeds(FAST);
+    cluster.world.run_for(40 * SECOND).unwrap();
+
+    assert_eq!(cluster.members[0].problem("slow_disk"), None);
+    let took = cluster.fail_over();
+    assert!(took < SECOND, "{took:?}");
+}
+
+#[test]
+fn narrow_links_carry_their_rate_and_the_excess_is_refused() {
+    const BYTES: usize = 100_000;
+    let cluster = Cluster::ready(NARROW);
+    let leader = cluster.leader().unwrap().0;
+    let counted_from = cluster.world.now() + 15 * SECOND;
+
+    let write = async |_| {
+        let mut outcomes = Vec::new();
+        while cluster.world.now() < counted_from + 10 * SECOND {
+            let outcome = leader.add(BYTES).await;
+            if outcome.is_err() {
+                sleep(SECOND).await;
+            }
+            outcomes.extend((cluster.world.now() >= counted_from).then_some(outcome));
+        }
+        outcomes
+    };
+    let outcomes = cluster.run(join_all((0..128).map(write))).concat();
+
+    // The leader sends each command to two followers.
+    let capacity = 10 * 1_250_000 / 2 / BYTES;
+    let acknowledged = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+    assert!(acknowledged >= capacity * 8 / 10, "{acknowledged} of {capacity}: {outcomes:?}");
+    for error in outcomes.into_iter().filter_map(Result::err) {
+        assert_eq!(error, ClientError::Rejected(Rejection::Busy));
+    }
+    assert!(leader.problem("overloaded").unwrap().cause.starts_with("the links"));
+}
+
+#[test]
+fn snapshot_of_deleted_data_is_replaced() {
+    let mut settings = settings();
+    settings.peers = vec!["127.0.0.1:7000".to_owned()];
+    settings.expected_peers = 0;
+    settings.wal.segment_bytes = 4 << 20;
+    let world = World::new(1);
+    let machine = world.add_machine("a");
+
+    let snapshot_bytes = world.block_on(async {
+        let member = Member::start(&machine, settings).await;
+        member.ready().await;
+        for _ in 0..20 {
+            member.add(1_000_000).await.unwrap();
+        }
+        let node = member.node.node().unwrap();
+        let full = member.process.scope(node.snapshot()).await.unwrap().unwrap();
+
+        member.add(0).await.unwrap();
+        sleep(15 * SECOND).await;
+        [full.bytes, node.status().snapshots.last.unwrap().bytes]
+    });
+
+    let [full, emptied] = snapshot_bytes.unwrap();
+    assert!(full > 20_000_000 && emptied < 10_000, "{full} and then {emptied} bytes");
+}

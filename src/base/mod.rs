@@ -1,4 +1,4 @@
-//! The private parts that every other layer may use: threads, timers, problems and the rules of audits.
+//! The private parts that every other layer may use: threads, timers, delays, problems and the rules of audits.
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 pub(crate) mod audit;

@@ -81,6 +81,11 @@ fn recover_log(survey: Survey, arguments: &Arguments) -> Result<Recovery, Failur
         if target.json {
             print_line(survey_json(&survey));
         }
+        if !survey.facts().missing.is_empty() {
+            let why = "nothing was changed; this directory cannot be recovered";
+            return Err(Failure::Failed(why.to_owned()));
+        }
+
         let path = &target.dir;
         let why = format!("nothing was changed; to recover, run: paxosctl recover {path} {YES}");
         return Err(Failure::Failed(why));

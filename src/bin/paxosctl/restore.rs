@@ -27,6 +27,9 @@ pub(crate) fn run(
     let (cluster, source) = restored.map_err(|error| Failure::Failed(error.to_string()))?;
 
     print_outcome(dir, cluster, &source);
+    print_line(
+        "keep the old cluster's other nodes off: until they reach a restored one, they may take writes",
+    );
     print_line("start all nodes as usual, empty or restored too; it waits for a majority of them");
     Ok(())
 }

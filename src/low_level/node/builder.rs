@@ -122,7 +122,8 @@ impl<M: StateMachine> Builder<M> {
     }
 
     /// Rejects a request at once with [`crate::Rejection::Busy`] if, at the recent rate of answers, it
-    /// would take longer than `limit`. By default only [`NodeOptions::requests_max`] bounds the queue.
+    /// would take longer than `limit`. By default a command is rejected only if it could not finish within
+    /// its timeout, or if [`NodeOptions::requests_max`] are pending.
     ///
     /// The time includes replication, so choose a few times the usual latency. A client that has no
     /// pending request is not rejected for this reason.

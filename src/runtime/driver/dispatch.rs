@@ -244,6 +244,7 @@ impl Driver {
         let sent = self.send_frame(ballot.leader(), Lane::Log, &frame);
         if sent == Sent::Queued {
             self.shared.meters.forwards_sent.add(1);
+            self.queue.drain.on_forwarded(proposal.numbers.first, sequence);
             let forwarded_batch = ForwardedBatch {
                 batch: batch.clone(),
                 numbers: proposal.numbers,
@@ -284,6 +285,8 @@ impl Driver {
                 {
                     self.shared.meters.forwards_taken.add(1);
                     self.report_slot(forwarded_batch.numbers, slot, ballot);
+                } else if origin == self.incarnation {
+                    self.queue.drain.on_taken(sequence, slot);
                 }
             }
             Some(HostFrame::Announce { origin, features, known, asks }) => {
@@ -445,6 +448,10 @@ impl Driver {
     fn fail(&mut self, proposal: PendingBatch, reason: Rejection) {
         if self.queue.is_opening(&proposal) {
             return self.fail_opening(&reason);
+        }
+
+        if proposal.numbers.count > 0 {
+            self.queue.drain.on_rejected(proposal.numbers.first);
         }
 
         let error = ClientError::Rejected(reason);

@@ -175,7 +175,9 @@ impl Driver {
             hosted.link.look(peers, slowdown.is_busy, |peer, reach| reaches.push((peer, reach)));
 
         let round_trips = reaches.iter().map(|(peer, reach)| (reach.round_trip, *peer));
-        self.timing.farthest = round_trips.max();
+        let counted =
+            round_trips.filter(|(time, peer)| self.timing.counts(*time, *peer, &self.replica));
+        self.timing.farthest = counted.max();
 
         for (peer, reach) in reaches {
             if find_agreement(agreements, peer).is_none() {

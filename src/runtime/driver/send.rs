@@ -116,6 +116,11 @@ impl Driver {
             Sent::Down => Delivery::Cut,
             Sent::Full | Sent::TooLarge => Delivery::Full,
         };
+        if let Some(slots) = slots_in(message).filter(|_| delivery != Delivery::Sent)
+            && let Some(in_transit) = self.in_transit.get_mut(&to)
+        {
+            in_transit.forget_through(*slots.end());
+        }
         self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
     }
 

@@ -72,10 +72,6 @@ impl Driver {
         let DriverParts { requests, worker_events, apply_tx, .. } = parts;
         let incarnation = replica.incarnation();
         let election_timeout = config.election_timeout;
-        let client = client_id(format.replica, incarnation);
-        let session =
-            OwnSession::new(client, options.session_ttl, election_timeout, &shared.numbering);
-        let admission = Arc::clone(&shared.admission);
         let own_config = PeerConfig::of(&config, &options, transport.frame_bytes_max());
 
         Self {
@@ -84,7 +80,7 @@ impl Driver {
             incarnation,
             client_id_of: client_id,
             changes: open_links(&mut *transport, &replica, &format, &mut snapshots),
-            queue: Queue::new(client, config.batch_bytes_max, session, admission),
+            queue: new_queue(client_id(format.replica, incarnation), &config, &options, &shared),
             approvals: Approvals::new(incarnation, now),
             reads: Reads::new(election_timeout),
             quorum_reads: QuorumReads::new(),
@@ -138,6 +134,12 @@ impl Driver {
             replica,
         }
     }
+}
+
+fn new_queue(client: ClientId, config: &Config, options: &NodeOptions, shared: &Shared) -> Queue {
+    let session =
+        OwnSession::new(client, options.session_ttl, config.election_timeout, &shared.numbering);
+    Queue::new(client, config.batch_bytes_max, session, Arc::clone(&shared.admission))
 }
 
 /// Returns the limit on the bytes held for one lane. It is above all that flow control lets a leader

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use paxos_core::config::Config;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::message::{Body, Heartbeat, Message};
+use paxos_core::replica::Replica;
 use paxos_core::value::Value;
 
 use crate::base::delay::Delay;
@@ -32,7 +33,7 @@ pub(super) struct Timing {
     sent: SendTimes,
     /// A hosted group has none, because its host measures them.
     round_trips: BTreeMap<ReplicaId, RoundTrip>,
-    /// The longest round trip, and its peer.
+    /// The longest round trip that [counts](Timing::counts), and its peer.
     pub(super) farthest: Option<(Duration, ReplicaId)>,
     /// A proposal that no peer has voted for yet.
     proposal: Option<Probe>,
@@ -59,6 +60,14 @@ impl Timing {
             fetch: None,
             transfer: Delay::default(),
         }
+    }
+
+    /// Returns whether the round trip to a peer stretches the timeouts. Elections between voters do
+    /// not wait for an observer, so its own counts only if the observer would seem disconnected.
+    pub(super) fn counts(&self, round_trip: Duration, peer: ReplicaId, replica: &Replica) -> bool {
+        let Config { heartbeat_interval, election_timeout, .. } = self.timeouts.configured;
+        replica.membership().voter_index(peer).is_some()
+            || round_trip.saturating_add(heartbeat_interval * 3 / 2) >= election_timeout
     }
 
     /// Starts timing a proposal, unless an earlier one still awaits a vote.
@@ -130,11 +139,14 @@ impl Driver {
         timing.sent.record(heartbeat.sequence, election_timeout.saturating_mul(STRETCH_MAX), now);
 
         timing.round_trips.retain(|peer, _| self.replica.peers().contains(peer));
-        timing.farthest = None;
-        for (peer, round_trip) in &mut timing.round_trips {
+        for round_trip in timing.round_trips.values_mut() {
             round_trip.on_tick(heartbeat_interval, now);
-            timing.farthest = timing.farthest.max(Some((round_trip.get(now), *peer)));
         }
+
+        let measured = timing.round_trips.iter().map(|(peer, time)| (time.get(now), *peer));
+        let farthest =
+            measured.filter(|(time, peer)| timing.counts(*time, *peer, &self.replica)).max();
+        timing.farthest = farthest;
     }
 
     /// Completes the measurement that a peer's message answers, if there is one.

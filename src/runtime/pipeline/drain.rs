@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A node with nothing in flight sends a command, whatever its size. So does one that has sent
-//!   none for a whole timeout.
+//!   none for [`LOST_AFTER`].
 //! - A command that has timed out stays in flight until its slot, or a later batch's, is applied.
 //! - A command is refused only while the drain rate has been measured under a full load, twice in a
 //!   row, without growing.
@@ -19,6 +19,8 @@ use paxos_core::ids::{Slot, Time};
 use crate::runtime::pipeline::delay_limit::{Bounds, DelayLimit, Drained};
 
 const BYTES: Bounds = Bounds { first: 256 << 10, min: 1 << 10 };
+/// The batches in flight may be lost if they have held the others back for this long.
+const LOST_AFTER: Duration = Duration::from_secs(5);
 /// A measured rate holds for this many times the limit on the delay.
 const LIFETIME_DELAYS: u32 = 4;
 /// An overload is reported for this long after the last refusal.
@@ -43,6 +45,8 @@ struct Batch {
     bytes_through: u64,
     /// The earliest deadline of its commands.
     deadline: Time,
+    /// The number of the frame that forwarded it.
+    frame: Option<u64>,
     slot: Option<Slot>,
 }
 
@@ -97,8 +101,7 @@ impl Drain {
     pub(crate) fn has_room(&mut self, now: Time) -> bool {
         let has_room = self.in_flight() < self.limit.permits()
             || self.limit.delay_max == Duration::MAX
-            // The batches in flight may be lost.
-            || self.next_batch.is_none() && now.since(self.sent_at) / 2 >= self.limit.delay_max;
+            || self.next_batch.is_none() && now.since(self.sent_at) >= LOST_AFTER;
         self.was_limited |= !has_room;
         has_room
     }
@@ -116,7 +119,14 @@ impl Drain {
     pub(crate) fn on_batch(&mut self, first: u64, now: Time) {
         let Some((bytes_before, deadline)) = self.next_batch.take() else { return };
         let bytes_through = self.sent_bytes;
-        self.batches.push_back(Batch { first, bytes_before, bytes_through, deadline, slot: None });
+        self.batches.push_back(Batch {
+            first,
+            bytes_before,
+            bytes_through,
+            deadline,
+            frame: None,
+            slot: None,
+        });
         self.sent_at = now;
         self.limit.on_admitted(self.in_flight(), now);
     }
@@ -126,6 +136,24 @@ impl Drain {
         if let Some(batch) = self.batches.iter_mut().rfind(|batch| batch.first == first) {
             batch.slot = Some(slot);
         }
+    }
+
+    pub(crate) fn on_forwarded(&mut self, first: u64, frame: u64) {
+        if let Some(batch) = self.batches.iter_mut().rfind(|batch| batch.first == first) {
+            batch.frame = Some(frame);
+        }
+    }
+
+    /// Records the slot in which the leader proposed a forwarded frame, even if that has timed out.
+    pub(crate) fn on_taken(&mut self, frame: u64, slot: Slot) {
+        if let Some(batch) = self.batches.iter_mut().rfind(|batch| batch.frame == Some(frame)) {
+            batch.slot = Some(slot);
+        }
+    }
+
+    /// Forgets a batch that was certainly not proposed.
+    pub(crate) fn on_rejected(&mut self, first: u64) {
+        self.batches.retain(|batch| batch.first != first);
     }
 
     /// Stops waiting for the slots of an earlier leader, which may stay empty.
@@ -285,19 +313,38 @@ mod tests {
         counts
     }
 
+    /// **F6** A node proposes or forwards a command only while its bytes in flight are fewer than
+    /// it has seen complete within half of the request timeout. The limit starts at 256 KiB. A
+    /// command that has timed out stays in flight until its slot, or a later one of this node, is
+    /// applied. A node with nothing in flight, or that has sent nothing for 5 s, may send one
+    /// batch.
     #[test]
-    fn lost_batch_holds_others_back_for_one_timeout_at_most() {
-        let mut drain = Drain::new();
-        drain.set_timeout(TIMEOUT, Duration::ZERO);
-        let deadline = Time::ZERO.after(TIMEOUT / 2);
-        drain.on_sent(BYTES.first, deadline);
-        drain.on_batch(1, Time::ZERO);
+    fn batch_that_has_timed_out_holds_others_back_until_it_ends_or_may_be_lost() {
+        let deadline = Time::ZERO.after(TICK);
+        let has_room_after = |event: fn(&mut Drain), now: Time| {
+            let mut drain = Drain::new();
+            drain.set_timeout(Duration::MAX, Duration::ZERO);
+            drain.on_sent(BYTES.first, deadline);
+            drain.on_batch(1, Time::ZERO);
+            drain.on_forwarded(1, 7);
+            drain.on_applied(Slot::new(3));
 
-        drain.on_answered(BYTES.first as u64, deadline);
-        assert!(!drain.has_room(deadline), "a timeout does not take it off the link");
-        assert!(drain.has_room(Time::ZERO.after(TIMEOUT)));
+            event(&mut drain);
+            drain.on_answered(BYTES.first as u64, deadline);
+            drain.has_room(now)
+        };
+
+        assert!(!has_room_after(|_| (), deadline));
+        assert!(!has_room_after(|drain| drain.on_taken(7, Slot::new(4)), deadline));
+        assert!(has_room_after(|drain| drain.on_taken(7, Slot::new(3)), deadline));
+        assert!(has_room_after(|drain| drain.on_rejected(1), deadline));
+        assert!(has_room_after(|_| (), Time::ZERO.after(LOST_AFTER)));
     }
 
+    /// **F7** A node refuses a command as `Busy`, on arrival or when its turn comes, if at the
+    /// measured rate it could not finish in four fifths of its remaining time. The rate counts only
+    /// after two measurements under a full load, of which the second is at most half as high again.
+    /// A command whose deadline has passed is never proposed from the queue.
     #[test]
     fn overload_is_refused_and_the_rest_is_acknowledged() {
         for (bytes, bytes_per_tick) in

@@ -149,7 +149,7 @@ impl Receiver {
     /// Returns the time without a chunk after which a request is repeated. A slow link gets longer,
     /// because duplicates would take its whole rate.
     fn chunk_patience(&self) -> Duration {
-        let longest = self.patience * STRETCH_MAX;
+        let longest = self.patience.saturating_mul(STRETCH_MAX);
         (self.chunk_gap * 2).clamp(self.patience, longest)
     }
 

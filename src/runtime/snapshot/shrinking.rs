@@ -62,7 +62,7 @@ impl Shrinking {
         }
 
         let bytes = size.bytes.load(Ordering::Relaxed);
-        let expected = bytes.saturating_mul(self.expansion.max(1));
+        let expected = bytes.max(1).saturating_mul(self.expansion.max(1));
         let is_due = expected <= (newest.bytes - GAIN_BYTES_MIN) / 2;
         if is_due {
             self.replaced = Some((newest.slot, bytes));

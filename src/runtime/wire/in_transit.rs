@@ -114,6 +114,10 @@ mod tests {
         millis.step_by(100).filter(|millis| admits(link, slot, *millis)).collect()
     }
 
+    /// **F8** A node withholds an Accept or Fetched of 16 KiB or more if the link has already taken
+    /// its first slot, and the peer has neither voted in nor committed that slot or a later one. It
+    /// lets a copy pass after twice the time that the oldest such frame should take. That wait
+    /// doubles with each copy, up to 4 s.
     #[test]
     fn copies_back_off_but_never_end() {
         let mut link = InTransit::default();

@@ -29,7 +29,8 @@ pub struct NodeOptions {
     /// Commands that arrive meanwhile are batched. Frames grow larger once half the limit is in
     /// use. Default 256.
     pub forwards_max: usize,
-    /// Default timeout of a client's request. Must exceed the election timeout. Default 5 s.
+    /// Default timeout of a client's request. Must exceed the election timeout. Default 5 s, which
+    /// grows to at most 16 s on a slow network or disk.
     pub request_timeout: Duration,
     /// Idle time, by the log's clock, after which this node's session expires; the next command
     /// opens a new one. Keep it above any request timeout: a command retried after its session

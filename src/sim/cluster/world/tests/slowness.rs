@@ -109,8 +109,8 @@ impl Cluster {
     }
 
     fn leader(&self) -> Option<(&Member, Ballot)> {
-        let running = self.members.iter().filter(|member| member.process.is_running());
-        running.filter_map(|member| Some((member, member.ballot_as_leader()?))).next()
+        let mut running = self.members.iter().filter(|member| member.process.is_running());
+        running.find_map(|member| Some((member, member.ballot_as_leader()?)))
     }
 
     /// Writes and reads at all nodes at once, five times. Returns the number of failures.
@@ -139,6 +139,12 @@ impl Cluster {
     }
 }
 
+/// **E15** A node's *timeout factor* is `1 + (4 × round trip + 2 × write) / election_timeout`,
+/// rounded down, and at most 8. It multiplies `election_timeout` and `election_jitter`, and a
+/// host's timeout for its peers' heartbeats (Z1), which counts only the round trip. While it is
+/// above 1, requests and quorum reads get at least four election timeouts. Retransmissions and
+/// fetches wait for at least a round trip and a write. A timeout that the user has set is never
+/// changed.
 #[test]
 fn distant_nodes_serve_and_name_the_round_trip() {
     let cluster = Cluster::ready(DISTANT);
@@ -166,6 +172,9 @@ fn election_timeout_that_was_set_holds_and_health_names_it() {
     assert!(!remedy.contains("recover"), "a majority answers: {remedy}");
 }
 
+/// **E16** For a leader, `disk_stall` is at least four times as long as it waits for the first vote
+/// of another replica. For any other replica, it is at least four times as long as its own writes
+/// take. It grows by a factor of 8 at most.
 #[test]
 fn leader_stays_when_all_disks_become_slow_and_health_names_them() {
     for write_millis in [1200, 2500] {

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Checks the alert rules and the dashboard. Run alone, it needs only promtool."""
+"""Checks the alert rules and the dashboard.
+
+Run alone, as in CI, it also checks the StatefulSets, and needs only promtool.
+"""
 
 import json
 import re
@@ -11,6 +14,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from cluster import ROOT, Failure, http, require, run, step, wait_for
+from stateful_sets import check_update_strategies
 
 FILES = ROOT / "deploy/monitoring"
 RULES = (FILES / "alerts.yaml").read_text()
@@ -138,5 +142,6 @@ if __name__ == "__main__":
         print(run("promtool", "test", "rules", str(FILES / "alerts-test.yaml")))
         check_alerts()
         check_names()
+        check_update_strategies()
     except (Failure, OSError) as error:
         sys.exit(f"monitoring: {error}")

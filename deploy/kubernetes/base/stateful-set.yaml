@@ -7,6 +7,11 @@ spec:
   replicas: 3
   # The default would wait for the first pod to be ready, which needs the other two.
   podManagementPolicy: Parallel
+  # The default would delete a ready pod while another is unready. Replace pods with ../rollout.
+  updateStrategy:
+    type: OnDelete
+    # Lets this file be applied to a StatefulSet that has the default strategy.
+    rollingUpdate: null
   selector:
     matchLabels:
       app.kubernetes.io/name: paxos

@@ -1,6 +1,8 @@
 # Push the image, set `image` below, and run:
 #   openssl rand -hex 32 | kubectl create secret generic job-queue --from-file=secret=/dev/stdin
 #   kubectl apply -f kubernetes.yaml
+# Applying a change restarts no pod. Copy the library's deploy/kubernetes/rollout, and then run:
+#   ./rollout job-queue
 
 # Gives each pod a stable name, such as job-queue-0.job-queue-peers.
 apiVersion: v1
@@ -46,6 +48,11 @@ spec:
   replicas: 3
   # The default would wait for the first pod to be ready, which needs the other two.
   podManagementPolicy: Parallel
+  # The default would delete a ready pod while another is unready. Replace pods with `rollout`.
+  updateStrategy:
+    type: OnDelete
+    # Lets this file be applied to a StatefulSet that has the default strategy.
+    rollingUpdate: null
   selector:
     matchLabels:
       app.kubernetes.io/name: job-queue

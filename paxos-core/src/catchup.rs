@@ -169,6 +169,11 @@ impl Catchup {
         self.asked == Some(peer) && !self.wanted
     }
 
+    /// Returns the replica to which a request is outstanding.
+    pub(crate) fn asked(&self) -> Option<ReplicaId> {
+        self.asked
+    }
+
     pub(crate) fn is_asked(&self) -> bool {
         self.asked.is_some()
     }

@@ -149,8 +149,17 @@ mod tests {
     /// expected it to serve although no peer could repair it.
     #[test]
     fn sole_voter_with_a_damaged_log_counts_as_stranded() {
-        let outcome = Depth::Log.run(5388, &Limits::default());
-        assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
+        // The second seed also has a joining member, which had yet to fetch the lost values.
+        for seed in [5388, 106_001_362] {
+            let outcome = Depth::Log.run(seed, &Limits::default());
+            assert_eq!((outcome.violation, outcome.totals.stranded), (None, 1));
+        }
+    }
+
+    /// A quorum needed a replica whose copy waited for the report of a member that was cut off (N15).
+    #[test]
+    fn copy_does_not_wait_long_for_an_absent_member() {
+        assert_pass(106_000_397);
     }
 
     /// A page of a promise was retransmitted with a longer prefix, before the last page arrived.

@@ -63,6 +63,10 @@ impl Replica {
             priority: self.pacemaker.priority(),
         };
 
+        // A member of a later epoch may need a heartbeat before it answers. Rule D7.
+        if let Some(source) = self.catchup.asked().filter(|asked| !self.peers.contains(asked)) {
+            self.outbox.send(Recipients::One(source), heartbeat.clone());
+        }
         if !self.peers.is_empty() {
             self.outbox.send(Recipients::AllPeers, heartbeat);
         }

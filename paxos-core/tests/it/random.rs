@@ -228,3 +228,10 @@ fn recently_partitioned_replica_may_campaign_once() {
 fn monitor_ignores_messages_waiting_for_incarnation_record() {
     assert_pass(&[40_021_074]);
 }
+
+/// An observer restarted with a membership of which no member was left. The new leader dropped its
+/// requests, because it had no heartbeat of the new incarnation (D7).
+#[test]
+fn restarted_replica_sends_heartbeats_to_the_unknown_member_that_it_fetches_from() {
+    assert_eq!(run_seed(106_092_506, &Limits::default()).violation, None);
+}

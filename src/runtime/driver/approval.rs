@@ -8,6 +8,7 @@
 //!   each of its shapes.
 
 use core::num::NonZeroU32;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use crate::runtime::driver::upgrade::COMMAND_CHECKS;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::wire::compat_frame::CompatFrame;
 use crate::runtime::wire::frame::HostFrame;
+use crate::runtime::wire::in_transit::{LARGE_BYTES, Numbered, slowest_transfer};
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::catalog;
@@ -301,11 +303,21 @@ impl Driver {
         question: &mut Question,
         now: Time,
     ) {
+        let bytes = payload.bytes.len();
+        let is_large = bytes >= LARGE_BYTES;
+        let transfer = if is_large { slowest_transfer(bytes) } else { Duration::ZERO };
+
         for index in 0..self.replica.peers().len() {
             let peer = self.replica.peers()[index];
             if !self.incarnations.contains_key(&peer) || self.releases.omits(peer, COMMAND_CHECKS) {
                 continue;
             }
+            // Rule F9. A member's time to answer starts when it is asked.
+            let has_room = !is_large || self.room_to(peer, now).is_none_or(|room| room.bytes > 0);
+            if !has_room && !question.responses.contains_key(&peer) {
+                continue;
+            }
+
             let unasked = Response::Pending { since: now, repeat_at: now };
             let Response::Pending { since, repeat_at } =
                 question.responses.entry(peer).or_insert(unasked)
@@ -314,15 +326,25 @@ impl Driver {
             };
 
             let waited = now.since(*since);
-            if waited >= self.config.election_timeout * ANSWER_TIMEOUTS {
+            if waited >= self.config.election_timeout * ANSWER_TIMEOUTS + transfer {
                 self.approvals.unresponsive.insert(peer);
             }
             // The question is sent once the peer's announcement has arrived.
             if *repeat_at <= now
                 && self.releases.knows(peer, COMMAND_CHECKS)
                 && !self.backlog.is_blocked(peer)
+                && has_room
             {
-                *repeat_at = now.after(self.config.heartbeat_interval.max(waited / 4));
+                let pause = if is_large { waited.max(transfer * 2) } else { waited / 4 };
+                *repeat_at = now.after(self.config.heartbeat_interval.max(pause));
+                if is_large {
+                    self.in_transit_to(peer).on_sent(
+                        Numbered::Question(question.number),
+                        bytes,
+                        now,
+                    );
+                }
+
                 let frame =
                     CompatFrame::Question { number: question.number, payload: payload.clone() };
                 self.send_compat(checker, peer, Lane::Log, frame);
@@ -360,6 +382,7 @@ impl Driver {
         origin: Incarnation,
         release: u32,
         frame: CompatFrame,
+        now: Time,
     ) {
         let Some(checker) = self.shared.checker.get().cloned() else { return };
         if self.incarnations.get(&from) != Some(&origin) {
@@ -384,6 +407,7 @@ impl Driver {
                 );
             }
             CompatFrame::Answer { number, objection } => {
+                self.on_link_answer(from, Numbered::Question(number), now);
                 let response = if objection.is_empty() {
                     Response::Approved(release)
                 } else {

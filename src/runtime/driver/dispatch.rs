@@ -26,6 +26,7 @@ use crate::runtime::pipeline::queue::{Forwarded, PendingBatch};
 use crate::runtime::pipeline::reads::PeerRead;
 use crate::runtime::pipeline::waiters::Numbers;
 use crate::runtime::wire::frame::{self, HostFrame, Refusal};
+use crate::runtime::wire::in_transit::{LARGE_BYTES, Numbered};
 use crate::runtime::wire::payload;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 
@@ -45,6 +46,7 @@ impl Driver {
             return;
         }
 
+        self.check_links(now);
         if self.leads {
             self.propose_all(now);
         }
@@ -53,6 +55,7 @@ impl Driver {
             self.refuse_forwarded(Refusal::NotLeader);
             self.forward_all(now);
         }
+        self.queue.drain.leave_link(now);
     }
 
     /// Returns whether to hold a small batch of local commands, whose replies would wait behind this
@@ -204,7 +207,7 @@ impl Driver {
             self.register(&mut proposal);
 
             let batch = Batch::new(LogClock::default(), core::mem::take(&mut proposal.commands));
-            match self.forward(ballot, target, &batch, &proposal) {
+            match self.forward(ballot, target, &batch, &proposal, now) {
                 Sent::Queued => {
                     self.apply_tx.send(ApplyMsg::SentTo(proposal.numbers, Some(ballot)));
                 }
@@ -237,6 +240,7 @@ impl Driver {
         target: Incarnation,
         batch: &Batch,
         proposal: &PendingBatch,
+        now: Time,
     ) -> Sent {
         let sequence = self.forwarder.next_sequence();
         let frame =
@@ -245,6 +249,11 @@ impl Driver {
         if sent == Sent::Queued {
             self.shared.meters.forwards_sent.add(1);
             self.queue.drain.on_forwarded(proposal.numbers.first, sequence);
+            if proposal.bytes >= LARGE_BYTES {
+                let frame = Numbered::Forward(sequence);
+                self.in_transit_to(ballot.leader()).on_sent(frame, proposal.bytes, now);
+            }
+
             let forwarded_batch = ForwardedBatch {
                 batch: batch.clone(),
                 numbers: proposal.numbers,
@@ -280,20 +289,16 @@ impl Driver {
                 self.on_forward(forwarded, target, batch, now);
             }
             Some(HostFrame::Taken { origin, sequence, slot, ballot }) => {
-                if origin == self.incarnation
-                    && let Some(forwarded_batch) = self.forwarder.answered(from, sequence)
-                {
-                    self.shared.meters.forwards_taken.add(1);
-                    self.report_slot(forwarded_batch.numbers, slot, ballot);
-                } else if origin == self.incarnation {
-                    self.queue.drain.on_taken(sequence, slot);
+                if origin == self.incarnation {
+                    self.on_link_answer(from, Numbered::Forward(sequence), now);
+                    self.on_taken(from, sequence, slot, ballot);
                 }
             }
             Some(HostFrame::Announce { origin, features, known, asks }) => {
                 self.on_announced(from, origin, features, known, asks);
             }
             Some(HostFrame::Compat { origin, release, frame }) => {
-                self.on_compat_frame(from, origin, release, frame);
+                self.on_compat_frame(from, origin, release, frame, now);
             }
             Some(HostFrame::Tunables { origin, tunables }) => {
                 self.on_peer_config(from, origin, &tunables);
@@ -332,9 +337,19 @@ impl Driver {
                     && let Some(forwarded_batch) = self.forwarder.answered(from, sequence)
                 {
                     self.shared.meters.forwards_refused.add(1);
+                    self.on_link_answer(from, Numbered::Forward(sequence), now);
                     self.on_refused(from, &forwarded_batch, reason, now);
                 }
             }
+        }
+    }
+
+    fn on_taken(&mut self, leader: ReplicaId, sequence: u64, slot: Slot, ballot: Ballot) {
+        if let Some(forwarded_batch) = self.forwarder.answered(leader, sequence) {
+            self.shared.meters.forwards_taken.add(1);
+            self.report_slot(forwarded_batch.numbers, slot, ballot);
+        } else {
+            self.queue.drain.on_taken(sequence, slot);
         }
     }
 

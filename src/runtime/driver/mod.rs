@@ -37,6 +37,7 @@ mod refusals;
 mod repair;
 mod returning_clients;
 mod send;
+mod shared_links;
 #[cfg(feature = "sim")]
 mod sim_access;
 mod slowdown;

@@ -18,6 +18,7 @@ use crate::runtime::driver::returning_clients::ReturningClients;
 use crate::runtime::driver::slowdown::Slowdown;
 use crate::runtime::shared::Closing;
 use crate::runtime::switch::GroupLink;
+use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::quiescence::{Agreement, Due, Newest};
 use crate::runtime::wire::switch_frame::SwitchFrame;
 use crate::types::cluster::replica_ids::{host_in, host_of};
@@ -50,6 +51,10 @@ pub(crate) struct Hosted {
 impl Hosted {
     pub(super) fn has_notice(&self) -> bool {
         self.link.has_notice()
+    }
+
+    pub(super) fn load_to(&self, host: ReplicaId) -> LinkLoad {
+        self.link.load_to(host)
     }
 
     /// Returns whether the peer's host is unreachable or does not run the group.

@@ -100,7 +100,7 @@ impl Driver {
     fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
         if let Some(slots) = slots_in(message).filter(|_| frame.len() >= LARGE_BYTES)
             && self.incarnations.contains_key(&to)
-            && !self.in_transit.entry(to).or_default().admit(slots, frame.len(), now)
+            && !self.in_transit_to(to).admit(slots, frame.len(), now)
         {
             return self.trace(now, || Event::Sent {
                 to,
@@ -182,7 +182,7 @@ impl Driver {
         };
 
         if let Some(in_transit) = self.in_transit.get_mut(&from) {
-            in_transit.on_reached(reached, now);
+            in_transit.on_reached(reached, self.timing.link_delay_max(), now);
         }
     }
 

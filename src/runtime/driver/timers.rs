@@ -88,6 +88,10 @@ impl Driver {
             at_latest(at);
         }
 
+        if self.queue.drain.link_retry_at() > now {
+            at_latest(self.queue.drain.link_retry_at());
+        }
+
         if let Some(at) = self.backlog.retry_at() {
             at_latest(at);
         }

@@ -111,6 +111,13 @@ impl Timing {
         (self.delays.round_trip + self.delays.write) * 2
     }
 
+    /// Returns the time in which a link that groups share should answer a large frame. Rule F9.
+    pub(super) fn link_delay_max(&self) -> Duration {
+        let queueing = self.timeouts.request_timeout(&Delays::default()) / 8;
+        // The round trip includes the queue, which must not allow itself to grow.
+        queueing + self.delays.round_trip.min(queueing) + self.delays.write * 2
+    }
+
     /// Returns the delays that call for a longer election timeout than is configured.
     pub(super) fn slowness(&self) -> Slowness {
         let Delays { round_trip, write, .. } = self.delays;

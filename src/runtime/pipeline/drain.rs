@@ -17,12 +17,16 @@ use std::collections::VecDeque;
 use paxos_core::ids::{Slot, Time};
 
 use crate::runtime::pipeline::delay_limit::{Bounds, DelayLimit, Drained};
+use crate::runtime::wire::link_load::LinkRoom;
 
 const BYTES: Bounds = Bounds { first: 256 << 10, min: 1 << 10 };
 /// The batches in flight may be lost if they have held the others back for this long.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 /// A measured rate holds for this many times the limit on the delay.
 const LIFETIME_DELAYS: u32 = 4;
+/// A forwarded command passes two links, and their delays vary. It is given this many times the last.
+const LINK_DELAYS: u32 = 3;
+const LINK_PAUSE_MIN: Duration = Duration::from_millis(5);
 /// An overload is reported for this long after the last refusal.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
@@ -65,7 +69,12 @@ pub(crate) struct Drain {
     /// Whether a command has been held back or refused since the last probe ended.
     was_limited: bool,
     saturation: Option<Saturation>,
-    refused_at: Option<Time>,
+    /// The time of the last refusal, and the rate that caused it.
+    refusal: Option<(Time, u64)>,
+    /// The room in the links that other groups share, while batches are being made. Rule F9.
+    pub(crate) link: Option<LinkRoom>,
+    /// When to look at those links again, if they had no room.
+    link_retry_at: Time,
 }
 
 impl Drain {
@@ -82,7 +91,9 @@ impl Drain {
             completed_bytes: 0,
             was_limited: false,
             saturation: None,
-            refused_at: None,
+            refusal: None,
+            link: None,
+            link_retry_at: Time::ZERO,
         }
     }
 
@@ -90,6 +101,18 @@ impl Drain {
     /// small one, which no limit would shorten.
     pub(crate) fn set_timeout(&mut self, request_timeout: Duration, latency: Duration) {
         self.limit.delay_max = (request_timeout / 2).max(latency * 2);
+    }
+
+    /// Ends a round of batches. Nothing tells a group when the others have made room, so it polls.
+    #[inline]
+    pub(crate) fn leave_link(&mut self, now: Time) {
+        if let Some(link) = self.link.take().filter(|link| link.bytes == 0) {
+            self.link_retry_at = now.after((link.delay / 8).max(LINK_PAUSE_MIN));
+        }
+    }
+
+    pub(crate) fn link_retry_at(&self) -> Time {
+        self.link_retry_at
     }
 
     fn in_flight(&self) -> usize {
@@ -103,7 +126,7 @@ impl Drain {
             || self.limit.delay_max == Duration::MAX
             || self.next_batch.is_none() && now.since(self.sent_at) >= LOST_AFTER;
         self.was_limited |= !has_room;
-        has_room
+        has_room && self.link.is_none_or(|link| link.bytes > 0)
     }
 
     /// Adds a command to the next batch.
@@ -112,6 +135,9 @@ impl Drain {
         let (_, earliest) = self.next_batch.get_or_insert((self.sent_bytes, deadline));
         *earliest = deadline.min(*earliest);
         self.sent_bytes += bytes as u64;
+        if let Some(link) = &mut self.link {
+            link.bytes = link.bytes.saturating_sub(bytes as u64);
+        }
     }
 
     /// Ends the batch whose first request has the number `first`, and starts a probe with it unless
@@ -226,6 +252,14 @@ impl Drain {
     /// that are queued before it have `bytes`. The caller then refuses it.
     #[inline]
     pub(crate) fn is_too_late(&mut self, bytes: usize, deadline: Time, now: Time) -> bool {
+        if let Some(link) = self.link
+            && link.delay > self.limit.delay_max / 8
+            && deadline.since(now) < (link.delay * LINK_DELAYS).min(self.limit.delay_max)
+        {
+            self.refusal = Some((now, link.bytes_per_second));
+            return true;
+        }
+
         let Some(saturation) = self.saturation else { return false };
         if !saturation.is_confirmed || !self.is_recent(&saturation, now) || self.in_flight() == 0 {
             return false;
@@ -237,15 +271,14 @@ impl Drain {
         let is_too_late = (self.in_flight() + bytes) as u128 > in_time;
         if is_too_late {
             self.was_limited = true;
-            self.refused_at = Some(now);
+            self.refusal = Some((now, saturation.bytes_per_second));
         }
         is_too_late
     }
 
     /// Returns the drain rate in bytes per second, if commands have recently been refused for it.
     pub(crate) fn overload(&self, now: Time) -> Option<u64> {
-        self.refused_at.filter(|at| now.since(*at) <= REPORTED_FOR)?;
-        self.saturation.map(|saturation| saturation.bytes_per_second)
+        self.refusal.filter(|(at, _)| now.since(*at) <= REPORTED_FOR).map(|(_, rate)| rate)
     }
 }
 

@@ -248,6 +248,11 @@ impl Queue {
         self.peers_bytes_max = bytes_max;
     }
 
+    /// Returns the size of the local commands that wait for a batch.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
     /// Sets the time after which the session is requested again.
     pub(crate) fn set_open_timeout(&mut self, timeout: Duration) {
         self.session.open_timeout = timeout;

@@ -10,6 +10,7 @@ use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent
 
 use crate::runtime::switch::Switch;
 use crate::runtime::wire::envelope::Envelope;
+use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::liveness::Liveness;
 use crate::runtime::wire::quiescence::Reach;
 use crate::types::cluster::replica_ids::{RETURNED_ID_MIN, host_of};
@@ -212,6 +213,12 @@ impl GroupLink {
     pub(crate) fn take_drain_notice(&self) -> Option<bool> {
         let has_notice = self.has_notice() && self.notice.swap(false, Ordering::AcqRel);
         has_notice.then(|| self.switch.is_draining())
+    }
+
+    /// Returns the measurements that all groups share for the link to a host.
+    pub(crate) fn load_to(&self, host: ReplicaId) -> LinkLoad {
+        let state = self.switch.lock();
+        state.peers.get(&host).map(|peer| peer.load.clone()).unwrap_or_default()
     }
 
     /// Reports the newest epoch whose members the group has given to its transport.

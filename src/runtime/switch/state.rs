@@ -19,6 +19,7 @@ use crate::runtime::switch::route::{Link, Route};
 use crate::runtime::switch::{QUEUED_BYTES_MAX, SwitchOptions};
 use crate::runtime::wire::call_frame::CallFrame;
 use crate::runtime::wire::envelope::Envelope;
+use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::liveness::Liveness;
 use crate::runtime::wire::stretch::Stretch;
 use crate::runtime::wire::switch_frame::{
@@ -43,6 +44,7 @@ pub(super) struct Peer {
     /// The epoch that the groups were last notified of.
     notified: Option<u64>,
     pub(super) lanes: Lanes,
+    pub(super) load: LinkLoad,
 }
 
 /// Everything behind the switch's lock.
@@ -206,7 +208,8 @@ impl State {
     fn on_up(&mut self, id: ReplicaId, incarnation: Incarnation) {
         let known = self.peers.remove(&id).filter(|peer| peer.incarnation == incarnation);
         let lanes = Lanes::default();
-        let new = Peer { incarnation, link: None, liveness: None, notified: None, lanes };
+        let load = LinkLoad::default();
+        let new = Peer { incarnation, link: None, liveness: None, notified: None, lanes, load };
         let peer = self.peers.entry(id).or_insert(known.unwrap_or(new));
         if peer.link.is_none() {
             self.link_changes += 1;

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - Only a frame that repeats a slot is withheld, and for at most [`PATIENCE_MAX`] without progress.
+//! - Only a frame that repeats a slot is withheld, and for at most [`SILENCE_MAX`] without progress.
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -13,12 +13,11 @@ use std::collections::VecDeque;
 
 use paxos_core::ids::{Slot, Time};
 
+use crate::runtime::wire::link_load::{FIRST_BYTES_PER_SECOND, LinkLoad, Position, SILENCE_MAX};
+
 /// A smaller frame is cheap to repeat.
 pub(crate) const LARGE_BYTES: usize = 16 << 10;
-/// The rate until one is measured: 10 Mbit/s, shared by two peers.
-const FIRST_BYTES_PER_SECOND: u64 = 625_000;
 const PATIENCE_MIN: Duration = Duration::from_millis(50);
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
 /// Further frames are not remembered, and so may be repeated.
 const FRAMES_MAX: usize = 1024;
 
@@ -26,6 +25,19 @@ const FRAMES_MAX: usize = 1024;
 struct Sent {
     slots: RangeInclusive<Slot>,
     bytes: usize,
+    position: Option<Position>,
+}
+
+/// A large frame of the node's own, which the peer answers by its number.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Numbered {
+    Forward(u64),
+    Question(u64),
+}
+
+/// Returns the time that a frame takes over the narrowest link that the defaults allow for.
+pub(crate) fn slowest_transfer(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64 * 1_000_000 / FIRST_BYTES_PER_SECOND)
 }
 
 /// The large frames that one link has taken, and that the peer has not answered.
@@ -37,21 +49,32 @@ pub(crate) struct InTransit {
     /// The copies since the last answer.
     repeats: u32,
     bytes_per_second: Option<u64>,
+    /// The link's load, if other groups share it.
+    pub(crate) load: Option<LinkLoad>,
+    /// The numbered frames that the peer has not answered.
+    numbered: VecDeque<(Numbered, Position)>,
 }
 
 impl InTransit {
+    pub(crate) fn new(load: Option<LinkLoad>) -> Self {
+        Self { load, ..Self::default() }
+    }
+
     /// Returns whether to send a large frame with the values of `slots`, and records it if so.
     pub(crate) fn admit(&mut self, slots: RangeInclusive<Slot>, bytes: usize, now: Time) -> bool {
         if self.frames.is_empty() {
             self.since = now;
         }
-        if !self.frames.iter().any(|sent| sent.slots.contains(slots.start())) {
+        let Some(first) = self.frames.iter().find(|sent| sent.slots.contains(slots.start())) else {
+            let position = self.load.as_ref().map(|load| load.on_sent(bytes, now));
             self.frames.truncate(FRAMES_MAX - 1);
-            self.frames.push_back(Sent { slots, bytes });
+            self.frames.push_back(Sent { slots, bytes, position });
             return true;
-        }
+        };
 
-        let is_overdue = now.since(self.since) >= self.patience();
+        let place = self.load.as_ref().zip(first.position);
+        let is_overdue = now.since(self.since) >= self.patience()
+            && !place.is_some_and(|(load, position)| load.is_queued(position, now));
         if is_overdue {
             self.since = now;
             self.repeats += 1;
@@ -64,7 +87,24 @@ impl InTransit {
         let bytes = self.frames.front().map_or(0, |sent| sent.bytes as u64);
         let rate = self.bytes_per_second.unwrap_or(FIRST_BYTES_PER_SECOND);
         let expected = Duration::from_micros(bytes * 1_000_000 / rate.max(1));
-        (expected.max(PATIENCE_MIN) * (2 << self.repeats.min(8))).min(PATIENCE_MAX)
+        (expected.max(PATIENCE_MIN) * (2 << self.repeats.min(8))).min(SILENCE_MAX)
+    }
+
+    /// Counts a numbered frame toward the load of a shared link.
+    pub(crate) fn on_sent(&mut self, frame: Numbered, bytes: usize, now: Time) {
+        let Some(load) = &self.load else { return };
+        if self.numbered.len() == FRAMES_MAX {
+            self.numbered.pop_front();
+        }
+        self.numbered.push_back((frame, load.on_sent(bytes, now)));
+    }
+
+    pub(crate) fn on_answered(&mut self, frame: Numbered, delay_max: Duration, now: Time) {
+        let Some(index) = self.numbered.iter().position(|(sent, _)| *sent == frame) else { return };
+        if let Some(load) = &self.load {
+            load.on_answered(self.numbered[index].1, delay_max, now);
+        }
+        self.numbered.drain(..=index);
     }
 
     /// Forgets frames that may have been discarded before they reached the link.
@@ -74,15 +114,24 @@ impl InTransit {
 
     /// Records that the peer has voted in `slot` or has committed it. An earlier frame has then
     /// arrived, or is lost.
-    pub(crate) fn on_reached(&mut self, slot: Slot, now: Time) {
+    pub(crate) fn on_reached(&mut self, slot: Slot, delay_max: Duration, now: Time) {
         let mut bytes = 0;
+        let mut newest = None;
         self.frames.retain(|sent| {
             let is_answered = *sent.slots.start() <= slot;
-            bytes += if is_answered { sent.bytes } else { 0 };
+            if is_answered {
+                bytes += sent.bytes;
+                // A peer that has only the first of its slots got that from an earlier frame.
+                newest = sent.position.filter(|_| *sent.slots.end() <= slot).or(newest);
+            }
             !is_answered
         });
         if bytes == 0 {
             return;
+        }
+
+        if let Some((load, position)) = self.load.as_ref().zip(newest) {
+            load.on_answered(position, delay_max, now);
         }
 
         // Answers often arrive together, so the rate at most doubles with each.
@@ -128,7 +177,7 @@ mod tests {
     fn fast_link_repeats_soon() {
         let mut link = InTransit::default();
         assert!(admits(&mut link, 1, 0));
-        link.on_reached(Slot::new(1), at(5));
+        link.on_reached(Slot::new(1), Duration::MAX, at(5));
         assert_eq!(copies(&mut link, 2, 100..500), [100, 200, 400]);
     }
 
@@ -138,7 +187,7 @@ mod tests {
         assert!(admits(&mut link, 1, 0) && admits(&mut link, 2, 0));
         assert!(!admits(&mut link, 1, 10));
 
-        link.on_reached(Slot::new(2), at(900));
+        link.on_reached(Slot::new(2), Duration::MAX, at(900));
         assert!(admits(&mut link, 1, 900));
     }
 }

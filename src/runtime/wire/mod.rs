@@ -7,6 +7,7 @@ pub(crate) mod envelope;
 pub(crate) mod fitness;
 pub(crate) mod frame;
 pub(crate) mod in_transit;
+pub(crate) mod link_load;
 pub(crate) mod liveness;
 pub(crate) mod payload;
 pub(crate) mod quiescence;

@@ -94,7 +94,10 @@ pub(crate) fn demand_progress(cluster: &mut Cluster) {
     let core = cluster.settle_core();
     let is_alone_and_damaged =
         core.members.len() == 1 && ids_of(core.members).all(|only| cluster.may_lack(only));
-    if cluster.options.newcomers > 0 && (!cluster.may_serve(core.members) || is_alone_and_damaged) {
+    let is_stranded = !cluster.may_serve(core.members)
+        || is_alone_and_damaged
+        || cluster.has_lost_only_copy(core.members);
+    if cluster.options.newcomers > 0 && is_stranded {
         // A replica was lost just as a change made it necessary, or a change removed every peer
         // that could repair the last one. The protocol promises no progress then.
         cluster.totals.stranded += 1;
@@ -204,6 +207,18 @@ impl Cluster {
             Some(status) => status.repairing.is_some() || self.check.has_rotted_unseen(id),
             None => self.check.has_rotted(id),
         }
+    }
+
+    /// Returns whether the only voter has lost chosen values, and no other of these replicas has
+    /// committed any of them.
+    fn has_lost_only_copy(&self, places: VoterSet) -> bool {
+        let [voter] = self.check.newest().voters() else { return false };
+        let Some(own) = self.status(voter.id).filter(|status| status.repairing.is_some()) else {
+            return false;
+        };
+
+        let mut statuses = ids_of(places).filter_map(|id| self.status(id));
+        statuses.all(|status| status.committed <= own.committed)
     }
 
     /// Returns whether these replicas contain both quorums of every needed membership.

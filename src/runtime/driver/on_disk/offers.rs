@@ -110,10 +110,15 @@ impl Driver {
 
     /// Returns whether the missing reports may still be on their way. If not, says so in health.
     fn await_quorum(&mut self, peer: ReplicaId, discards: Slot, now: Time) -> bool {
+        let connected: Vec<_> = self.replica.peer_prefixes().map(|(id, _)| id).collect();
+        let may_report = self.is_quorum_with(|id| id != peer && connected.contains(&id));
+        // The group may be waiting for this peer's vote, so an absent member only gets time to connect.
+        let timeouts = if may_report { REPORT_TIMEOUTS } else { 1 };
+
         let views = &mut self.snapshots.views;
         let since = views.unconfirmed.get(&peer).map_or(now, |waiting| waiting.since);
         views.unconfirmed.insert(peer, Waiting { since, asked_at: now, discards });
-        if now.since(since) < views.timeout * REPORT_TIMEOUTS {
+        if now.since(since) < views.timeout * timeouts {
             return true;
         }
 

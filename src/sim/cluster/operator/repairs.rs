@@ -26,7 +26,7 @@ fn lacks_state(node: &Node) -> bool {
     let mut problems = node.health().into_iter().flat_map(|health| health.problems);
     problems.any(|problem| match problem.name.as_str() {
         "state_damaged" | "state_incomplete" => true,
-        "behind" => problem.cause.contains("at slot 0,"),
+        "behind" => problem.cause.contains("has applied 0 of"),
         _ => false,
     })
 }

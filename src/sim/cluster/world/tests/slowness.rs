@@ -10,7 +10,9 @@ use tokio::time::{sleep, timeout};
 use super::SECOND;
 use super::nodes::{add_machines, settings};
 use crate::sim::cluster::world::{Machine, Process, Speeds, World, WorldOptions};
-use crate::{App, AppNode, ClientError, Context, Leadership, Problem, Rejection, Settings};
+use crate::{
+    App, AppNode, ClientError, Context, GroupId, Kinds, Leadership, Problem, Rejection, Settings,
+};
 
 const FAST: Speeds = Speeds { distance_millis: 0, megabits_per_second: None, write_millis: 0 };
 /// A round trip of 400 ms.
@@ -267,6 +269,74 @@ fn narrow_links_carry_their_rate_and_the_excess_is_refused() {
         assert_eq!(error, ClientError::Rejected(Rejection::Busy));
     }
     assert!(leader.problem("overloaded").unwrap().cause.starts_with("the links"));
+}
+
+#[test]
+fn many_groups_share_a_narrow_link() {
+    const BYTES: usize = 100_000;
+    const GROUPS: u64 = 16;
+    let world = World::new(1);
+    let machines = add_machines(&world);
+    let start = async |machine: &Machine| {
+        let process = machine.start("host");
+        let host = process.spawn(async {
+            let kinds = Kinds::new().app("texts", |_| Texts::default());
+            let host = crate::Opener::new(settings()).kinds(kinds).host().await.unwrap();
+            host.ready().await.unwrap();
+            host
+        });
+        (host.await.unwrap(), process)
+    };
+    let hosts = world.block_on(join_all(machines.iter().map(start))).unwrap();
+
+    let (first, process) = &hosts[0];
+    let created = join_all((1..=GROUPS).map(|id| first.create(GroupId::new(id), "texts")));
+    assert!(world.block_on(process.scope(created)).unwrap().unwrap().iter().all(Result::is_ok));
+    world.run_for(3 * SECOND).unwrap();
+    for machine in &machines {
+        machine.set_speeds(NARROW);
+    }
+
+    let counted_from = world.now() + 15 * SECOND;
+    let write = async |client: u64| {
+        let (host, process) = &hosts[client as usize % 3];
+        let group = process.scope(host.group::<Texts>(GroupId::new(1 + client % GROUPS)));
+        let group = group.await.unwrap().unwrap();
+        let mut outcomes = Vec::new();
+        while world.now() < counted_from + 10 * SECOND {
+            let is_ok = process.scope(group.execute("x".repeat(BYTES))).await.unwrap().is_ok();
+            if !is_ok {
+                sleep(SECOND).await;
+            }
+            outcomes.extend((world.now() >= counted_from).then_some(is_ok));
+        }
+        outcomes
+    };
+    let outcomes = world.block_on(join_all((0..144).map(write))).unwrap().concat();
+
+    // A command goes to two followers, and two of three are forwarded first.
+    let capacity = 10 * 3 * 1_250_000 * 3 / 8 / BYTES;
+    let acknowledged = outcomes.iter().filter(|is_ok| **is_ok).count();
+    assert!(acknowledged >= capacity * 7 / 10, "{acknowledged} of {}", outcomes.len());
+}
+
+#[test]
+fn refused_credentials_show_in_health() {
+    let cluster = Cluster::ready(FAST);
+    let machine = &cluster.machines[2];
+    cluster.members[2].process.kill();
+
+    let mut settings = settings();
+    let secret: crate::Secret = "another secret, which the cluster has never had".parse().unwrap();
+    settings.credentials = Some(secret.into());
+    settings.dir = Some("/empty".into());
+    let restarted = cluster.run(Member::start(machine, settings));
+    // For a while, the others take it for a replacement that is about to join.
+    cluster.world.run_for(70 * SECOND).unwrap();
+
+    assert!(restarted.problem("waiting").unwrap().cause.contains("wrong secret"));
+    let refusal = cluster.members[0].problem("link_refused").unwrap();
+    assert!(refusal.cause.starts_with("the link with replica 3 was refused"), "{refusal}");
 }
 
 #[test]

@@ -1,0 +1,177 @@
+//! Measures the large frames of all groups that share a link to another host. Rule F9.
+//!
+//! A link delivers in about the order of sending, so the answer to one frame accounts for all earlier
+//! ones. A group that gets no answers therefore cannot make the link seem slow.
+
+use core::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::Time;
+
+/// The rate until one is measured: 10 Mbit/s, shared by two peers.
+pub(crate) const FIRST_BYTES_PER_SECOND: u64 = 625_000;
+/// The frames in transit count as lost after this long without an answer.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A link may always carry this much, and no more until its first answer.
+const WINDOW_BYTES_MIN: u64 = 64 << 10;
+
+/// A frame's place in its link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    /// The totals of the link when the frame had been sent.
+    sent_bytes: u64,
+    arrived_bytes: u64,
+    sent_at: Time,
+}
+
+/// What a link can take now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkRoom {
+    /// Further bytes than these would only lengthen its queue.
+    pub(crate) bytes: u64,
+    /// The time that the last answer took, or zero if nothing is in transit.
+    pub(crate) delay: Duration,
+    pub(crate) bytes_per_second: u64,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    sent_bytes: u64,
+    arrived_bytes: u64,
+    /// The time of the last answer, or of a later frame that found the link empty.
+    progress_at: Time,
+    /// The delay and the rate of the last answer.
+    measured: Option<(Duration, u64)>,
+    /// The bytes that may be in transit.
+    window_bytes: u64,
+}
+
+/// A handle to the measurements of one link. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkLoad(Arc<Mutex<Totals>>);
+
+impl LinkLoad {
+    fn lock(&self) -> MutexGuard<'_, Totals> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn on_sent(&self, bytes: usize, now: Time) -> Position {
+        let mut totals = self.lock();
+        if totals.arrived_bytes == totals.sent_bytes || now.since(totals.progress_at) >= SILENCE_MAX
+        {
+            totals.arrived_bytes = totals.sent_bytes;
+            totals.progress_at = now;
+        }
+
+        totals.sent_bytes += bytes as u64;
+        Position {
+            sent_bytes: totals.sent_bytes,
+            arrived_bytes: totals.arrived_bytes,
+            sent_at: now,
+        }
+    }
+
+    /// Records the answer to a frame. The link's queue should not take longer than `delay_max`.
+    pub(crate) fn on_answered(&self, position: Position, delay_max: Duration, now: Time) {
+        let mut totals = self.lock();
+        if position.sent_bytes <= totals.arrived_bytes {
+            return;
+        }
+
+        let delay = now.since(position.sent_at);
+        let bytes = u128::from(position.sent_bytes - position.arrived_bytes);
+        let rate = u64::try_from(bytes * 1_000_000 / delay.as_micros().max(1)).unwrap_or(u64::MAX);
+        totals.measured = Some((delay, rate.max(1)));
+        totals.arrived_bytes = position.sent_bytes;
+        totals.progress_at = now;
+
+        // An early answer to a light load does not show how much more the link would carry.
+        let in_time = u128::from(rate).saturating_mul(delay_max.as_micros()) / 1_000_000;
+        let kept = if delay < delay_max / 2 { totals.window_bytes } else { 0 };
+        // A peer may have got a value from another replica, so one answer proves little.
+        let grown = totals.window_bytes.max(WINDOW_BYTES_MIN).saturating_mul(2);
+        totals.window_bytes = u64::try_from(in_time).unwrap_or(u64::MAX).min(grown).max(kept);
+    }
+
+    /// Returns whether a frame is probably still waiting behind those of other groups.
+    pub(crate) fn is_queued(&self, position: Position, now: Time) -> bool {
+        let totals = self.lock();
+        let ahead = position.sent_bytes.saturating_sub(totals.arrived_bytes);
+        let rate = totals.measured.map_or(FIRST_BYTES_PER_SECOND, |(_, rate)| rate);
+        let patience = Duration::from_micros(ahead.saturating_mul(2_000_000) / rate);
+        now.since(totals.progress_at) < patience.min(SILENCE_MAX)
+    }
+
+    pub(crate) fn room(&self, now: Time) -> LinkRoom {
+        let totals = self.lock();
+        let is_silent = now.since(totals.progress_at) >= SILENCE_MAX;
+        let in_transit = if is_silent { 0 } else { totals.sent_bytes - totals.arrived_bytes };
+        let (delay, bytes_per_second) =
+            totals.measured.unwrap_or((Duration::ZERO, FIRST_BYTES_PER_SECOND));
+
+        LinkRoom {
+            bytes: totals.window_bytes.max(WINDOW_BYTES_MIN).saturating_sub(in_transit),
+            delay: if in_transit == 0 { Duration::ZERO } else { delay },
+            bytes_per_second,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: usize = 100_000;
+    const DELAY_MAX: Duration = Duration::from_millis(600);
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO.after(Duration::from_millis(millis))
+    }
+
+    fn is_full(link: &LinkLoad, millis: u64) -> bool {
+        link.room(at(millis)).bytes == 0
+    }
+
+    /// **F9** The groups of a host measure their frames of 16 KiB or more together, for each other
+    /// host. F8 withholds a copy while the first may be waiting behind other groups' frames. A group
+    /// holds its own large commands back while the links that they need carry more than they have been
+    /// seen to deliver in an eighth of the request timeout, beyond the time for a round trip and two
+    /// writes. The limit starts at 64 KiB.
+    #[test]
+    fn slow_link_is_full_until_its_queue_is_short() {
+        let link = LinkLoad::default();
+        let positions: Vec<_> = (0..10).map(|_| link.on_sent(BYTES, at(0))).collect();
+        assert!(is_full(&link, 0), "nothing is known of the link yet");
+
+        link.on_answered(positions[2], DELAY_MAX, at(600));
+        assert!(is_full(&link, 600));
+        assert!(link.is_queued(positions[9], at(2000)));
+        assert!(!link.is_queued(positions[1], at(600)), "a later frame has arrived");
+
+        link.on_answered(positions[7], DELAY_MAX, at(1600));
+        assert!(!is_full(&link, 1600));
+    }
+
+    #[test]
+    fn frames_without_an_answer_do_not_fill_a_fast_link() {
+        let link = LinkLoad::default();
+        for millis in 0..10 {
+            let answered = link.on_sent(BYTES, at(millis));
+            link.on_answered(answered, DELAY_MAX, at(millis + 1));
+        }
+        let unanswered = link.on_sent(50 * BYTES, at(10));
+
+        assert!(!is_full(&link, 3000));
+        assert!(!link.is_queued(unanswered, at(500)));
+    }
+
+    #[test]
+    fn silent_link_stops_holding_frames_back() {
+        let link = LinkLoad::default();
+        let positions: Vec<_> = (0..100).map(|_| link.on_sent(BYTES, at(0))).collect();
+        link.on_answered(positions[0], DELAY_MAX, at(1000));
+
+        assert!(is_full(&link, 4999) && link.is_queued(positions[99], at(4999)));
+        assert!(!is_full(&link, 5000) && !link.is_queued(positions[99], at(5000)));
+    }
+}

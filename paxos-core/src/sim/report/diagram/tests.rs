@@ -8,6 +8,8 @@ use crate::sim::report::trace::{Record, Trace};
 use crate::sim::{Limits, run_seed};
 use crate::trace::{Event, Packet};
 
+mod manual;
+
 /// Returns the names of all elements, asserting that the text is well-formed.
 fn elements(text: &str) -> Vec<String> {
     let mut open = Vec::new();

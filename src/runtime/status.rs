@@ -306,6 +306,9 @@ pub(crate) struct Progress {
     pub(crate) heard_peers: Vec<ReplicaId>,
     /// The highest slot that is known to be committed, here or at a peer.
     pub(crate) known_committed: Slot,
+    /// Each peer's committed prefix, as of its last heartbeat. Only group 0 lists them.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
+    pub(crate) peer_prefixes: Vec<(ReplicaId, Slot)>,
     /// The peers that are connected, and store committed slots within the limit.
     pub(crate) live_peers: Vec<ReplicaId>,
     /// How long a call of the state machine has run, if a connected peer has applied more and the

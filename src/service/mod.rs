@@ -37,6 +37,7 @@ mod reporter;
 mod routing;
 mod server;
 mod state;
+mod survey;
 #[cfg(feature = "sim")]
 mod test_cluster;
 mod types;
@@ -63,6 +64,7 @@ pub use self::handles::app_group::AppGroup;
 pub use self::handles::app_node::AppNode;
 pub use self::handles::host_service::HostService;
 pub use self::handles::opener::Opener;
+pub use self::handles::remote_admin::{RemoteAdmin, RemoteAnswers};
 pub use self::handles::service::Service;
 pub use self::leading::{LeaderTask, Leading};
 pub use self::lineage::supersede::supersede;

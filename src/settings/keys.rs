@@ -154,6 +154,7 @@ const BASICS: &[Key] = &[
     },
     Key { name: "founding", kind: Kind::Tunable(|all| Field::Flag(&mut all.founding)) },
     Key { name: "auto_raise", kind: Kind::Tunable(|all| Field::Flag(&mut all.auto_raise)) },
+    Key { name: "console", kind: Kind::Tunable(|all| Field::Flag(&mut all.console)) },
     Key { name: "observer", kind: Kind::Tunable(|all| Field::Flag(&mut all.observer)) },
     Key { name: "voters_max", kind: Kind::Tunable(|all| Field::Count(&mut all.voters_max)) },
     Key {

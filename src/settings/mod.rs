@@ -133,6 +133,8 @@ pub struct Settings {
     pub admin: AdminSocket,
     /// The address on which `process::run` serves probes and metrics. Default none.
     pub status: Option<String>,
+    /// Whether the server of the probes also shows the cluster in a browser. Default true.
+    pub console: bool,
     /// The form of the log that `process::run` writes.
     pub log_format: LogFormat,
     /// The least severe level in that log. Default none, which stands for `info`.
@@ -260,6 +262,7 @@ impl Default for Settings {
             repair_without_evidence: false,
             admin: AdminSocket::default(),
             status: None,
+            console: true,
             log_format: LogFormat::default(),
             log_level: None,
             commit_delay: Duration::ZERO,

@@ -16,6 +16,7 @@
 mod clocks;
 mod commands;
 mod connection_limit;
+mod console;
 mod damage;
 #[cfg(target_os = "linux")]
 mod descriptors;
@@ -41,6 +42,7 @@ mod paxosctl;
 mod redis_clients;
 mod refusals;
 mod released_data;
+mod remote_admin;
 mod resp3;
 mod rollback;
 mod run;

@@ -209,7 +209,7 @@ fn paxosctl_usage_errors_exit_with_code_two() {
     let nothing: [&str; 0] = [];
     assert!(complaint(&paxosctl(&nothing), 2).contains("paxosctl --help"));
     assert!(complaint(&paxosctl(&["explode", "c"]), 2).contains("subcommand 'explode'"));
-    assert!(complaint(&paxosctl(&["status"]), 2).contains("not provided: <NODE>"));
+    assert!(complaint(&paxosctl(&["status"]), 2).contains("name a node"));
     assert!(complaint(&paxosctl(&["status", file!()]), 2).contains("neither a socket nor"));
     let help = paxosctl(&["--help"]);
     assert_eq!(help.status.code(), Some(0));

@@ -45,12 +45,12 @@ impl Site {
         format!("127.0.0.1:{}", self.base + 100 + node)
     }
 
-    fn status(&self, node: u16) -> String {
+    pub(crate) fn status(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.status_base + node)
     }
 
     /// Repeats an HTTP request until the response has this status code.
-    fn wait_for_http(&self, node: u16, line: &str, code: u16) -> String {
+    pub(crate) fn wait_for_http(&self, node: u16, line: &str, code: u16) -> String {
         wait_for(line, || {
             let mut stream = TcpStream::connect(self.status(node)).ok()?;
             stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -76,7 +76,7 @@ impl Site {
         Process::spawn(&mut self.command(node, secret))
     }
 
-    fn start(&self, node: u16) -> Process {
+    pub(crate) fn start(&self, node: u16) -> Process {
         self.start_with(node, SECRET)
     }
 
@@ -88,7 +88,7 @@ impl Site {
         wait_for(line, || self.say(node, line).filter(|answer| answer == expected));
     }
 
-    fn wait_for_voters(&self, node: u16, expected: &[u64]) {
+    pub(crate) fn wait_for_voters(&self, node: u16, expected: &[u64]) {
         wait_for("the voters", || {
             let members = Some(ask("members", &self.dir(node), &["--json"]));
             let members = json(&members.filter(|output| output.status.success())?);

@@ -367,6 +367,24 @@ mod tests {
         assert_passes(19, &[1, 6, 7, 8], true);
     }
 
+    fn assert_passes_on_disk(seed: u64) {
+        let arguments = ClusterArguments { on_disk: true, ..ClusterArguments::default() };
+        let outcome = arguments.simulation().run_seed(seed, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn group_whose_only_state_is_damaged_beside_an_empty_joiner_is_recovered() {
+        assert_passes_on_disk(93_000_458);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn restarted_node_is_not_taken_for_a_copy_by_a_peer_that_was_suspended() {
+        assert_passes_on_disk(93_000_002);
+    }
+
     #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.

@@ -21,15 +21,18 @@ const ROOT_VARIABLE: &str = "TOUR_NODE_OF";
 pub(crate) struct Cluster {
     root: TempDir,
     addresses: Vec<String>,
+    pub(crate) consoles: Vec<String>,
     secret: String,
     processes: BTreeMap<usize, Child>,
 }
 
 impl Cluster {
     pub(crate) fn new() -> Result<Self> {
+        let mut addresses = free_addresses(2 * NODES.len())?;
         Ok(Self {
             root: TempDir::with_prefix("paxos-tour-")?,
-            addresses: free_addresses()?,
+            consoles: addresses.split_off(NODES.len()),
+            addresses,
             secret: paxos::Secret::generate_text(),
             processes: BTreeMap::new(),
         })
@@ -54,6 +57,7 @@ impl Cluster {
             .env("PAXOS_DIR", self.directory(node))
             .env("PAXOS_LISTEN", &self.addresses[node - 1])
             .env("PAXOS_PEERS", self.peers())
+            .env("PAXOS_STATUS", &self.consoles[node - 1])
             .env("PAXOS_SECRET", &self.secret)
             .env("PAXOS_TRANSPORT", transport)
             .env("PAXOS_REQUEST_TIMEOUT", "1m")
@@ -134,15 +138,15 @@ pub(crate) fn remove_abandoned_files() {
 
 /// Returns addresses that are free for UDP and TCP. Their ports lie below those of outgoing
 /// connections, so they stay free while a node is down. Each tour starts its search elsewhere.
-fn free_addresses() -> Result<Vec<String>> {
-    let start = std::process::id() as usize * NODES.len();
+fn free_addresses(count: usize) -> Result<Vec<String>> {
+    let start = std::process::id() as usize * count;
     let addresses = (start..start + 750).map(|at| format!("127.0.0.1:{}", 32_000 + at % 750));
     let is_free =
         |address: &String| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
 
-    let free: Vec<_> = addresses.filter(is_free).take(NODES.len()).collect();
-    if free.len() < NODES.len() {
-        return Err("cannot find three free ports from 32000 to 32749 on 127.0.0.1".into());
+    let free: Vec<_> = addresses.filter(is_free).take(count).collect();
+    if free.len() < count {
+        return Err("cannot find enough free ports from 32000 to 32749 on 127.0.0.1".into());
     }
     Ok(free)
 }

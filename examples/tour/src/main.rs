@@ -3,6 +3,8 @@
 //! Three processes keep every write through a crash, a lost disk and a change of transport. This
 //! file has the steps. `node.rs` is the service, which is the part to copy. `cluster.rs`
 //! starts and kills the processes.
+//!
+//! With `-- --stay`, the cluster keeps running afterwards, so that you can look at its console.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 mod cluster;
@@ -25,12 +27,22 @@ async fn main() -> Result {
         return outcome;
     }
 
+    let stays = match std::env::args().nth(1).as_deref() {
+        None => false,
+        Some("--stay") => true,
+        Some(_) => return Err("the only option is --stay".into()),
+    };
+
     let mut cluster = Cluster::new()?;
+    let running = async {
+        let ended = tokio::time::timeout(TIME_LIMIT, tour(&mut cluster)).await;
+        ended.map_err(|_| "the tour did not end in two minutes")??;
+        if stays { stay(&mut cluster).await } else { Ok(()) }
+    };
     let outcome = tokio::select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => interrupted.map_err(Into::into),
-        () = tokio::time::sleep(TIME_LIMIT) => Err("the tour did not end in two minutes".into()),
-        outcome = tour(&mut cluster) => outcome,
+        outcome = running => outcome,
     };
 
     cluster.remove().await?;
@@ -83,6 +95,18 @@ async fn tour(cluster: &mut Cluster) -> Result {
         }
     }
     println!("Found all {} acknowledged writes on every node, in order.", acknowledged.len());
+    Ok(())
+}
+
+/// Keeps writing for an hour, so that the console has something to show.
+async fn stay(cluster: &mut Cluster) -> Result {
+    println!("The console is at http://{}/ for an hour. Ctrl-C stops it.", cluster.consoles[0]);
+
+    let mut acknowledged = Vec::new();
+    for _ in 0..3600 {
+        write(cluster, &mut acknowledged).await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
     Ok(())
 }
 

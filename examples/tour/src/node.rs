@@ -35,7 +35,13 @@ async fn answer(node: &AppNode<List>, request: &str) -> Result<String> {
 /// Serves until the input ends.
 pub(crate) async fn serve() -> Result {
     // The same call founds the cluster, restarts a node, and replaces one that has lost its disk.
-    let node = paxos::open(Settings::from_env()?, List::default()).await?;
+    let settings = Settings::from_env()?;
+    let node = paxos::open(settings.clone(), List::default()).await?;
+
+    // The console, the probes and the metrics.
+    if let Some(address) = settings.status {
+        tokio::spawn(node.probes().serve(tokio::net::TcpListener::bind(address).await?));
+    }
 
     for request in io::stdin().lines().map_while(io::Result::ok) {
         let node = node.clone();

@@ -26,7 +26,7 @@ fn slot_proposed_after_an_idle_tick_waits_a_whole_interval() {
     let mut harness = Harness::new(1, 3);
     harness.lead(&[2]);
     for _ in 0..3 {
-        assert_eq!(tick(&mut harness), []);
+        assert_eq!(tick(&mut harness), [0; 0]);
     }
     harness.propose("a");
     harness.sync();
@@ -46,7 +46,7 @@ fn f5_a_voter_that_works_through_its_queue_gets_no_retransmission() {
     harness.sync();
     for slot in 1..=5 {
         harness.receive(id(2), accepted(own, slot, slot));
-        assert_eq!(tick(&mut harness), [], "after the vote in slot {slot}");
+        assert_eq!(tick(&mut harness), [0; 0], "after the vote in slot {slot}");
     }
     assert_eq!(tick(&mut harness), [6], "the votes stopped");
 }
@@ -60,7 +60,7 @@ fn f5_a_skipped_slot_is_retransmitted_while_later_votes_arrive() {
     }
     harness.sync();
     harness.receive(id(2), accepted(own, 2, 2));
-    assert_eq!(tick(&mut harness), []);
+    assert_eq!(tick(&mut harness), [0; 0]);
     harness.receive(id(2), accepted(own, 3, 3));
     assert_eq!(tick(&mut harness), [1]);
     harness.receive(id(2), accepted(own, 1, 1));

@@ -41,7 +41,10 @@ impl Caller {
     /// Returns whether it was admitted only because the previous secret is accepted.
     pub fn has_only_previous_secret(&self) -> bool {
         self.credentials.has_previous_secret()
-            && self.credentials.policy().verify_caller(self.chain(), unix_now()).is_err()
+            && !matches!(
+                self.credentials.policy().verify_caller(self.chain(), unix_now()),
+                Ok(true)
+            )
     }
 
     fn chain(&self) -> Chain<'_> {

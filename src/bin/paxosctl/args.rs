@@ -6,6 +6,9 @@ use clap::Args;
 use paxos::admin::Request;
 use paxos::{GroupId, ReplicaId, Slot};
 
+use crate::nodes;
+use crate::outcome::Failure;
+
 const TIMEOUT_SECONDS_MAX: f64 = 3600.0;
 
 /// The confirmation flag of `recover`. It is long so that it cannot be passed carelessly.
@@ -14,8 +17,8 @@ pub(crate) const YES: &str = "--yes-lose-what-only-others-have";
 /// The arguments of a verb that contacts one or more nodes.
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ManyNodes {
-    /// Admin sockets, or directories that contain them
-    #[arg(value_name = "NODE", required = true)]
+    /// Admin sockets, directories that contain them, or HOST:PORT [default: from `PAXOS_PEERS`]
+    #[arg(value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
     /// The group, on a host of many [default: 0, whose members are the hosts]
     #[arg(long, value_name = "N", value_parser = group)]
@@ -31,7 +34,7 @@ pub(crate) struct ManyNodes {
 /// The arguments of a verb that contacts exactly one node.
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct OneNode {
-    /// An admin socket, or the directory that contains it
+    /// An admin socket, the directory that contains it, or HOST:PORT
     pub(crate) node: String,
     /// The group, on a host of many [default: 0, whose members are the hosts]
     #[arg(long, value_name = "N", value_parser = group)]
@@ -47,7 +50,7 @@ pub(crate) struct OneNode {
 /// The arguments of a verb that acts on a whole host.
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct OneHost {
-    /// An admin socket, or the directory that contains it
+    /// An admin socket, the directory that contains it, or HOST:PORT
     pub(crate) host: String,
     /// Print JSON instead of text
     #[arg(long)]
@@ -55,6 +58,49 @@ pub(crate) struct OneHost {
     /// How long to wait for an answer
     #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "120")]
     pub(crate) timeout: Duration,
+}
+
+/// The arguments of a verb that acts on the whole cluster, through any member.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct AnyHost {
+    /// An admin socket, the directory that contains it, or HOST:PORT [default: from `PAXOS_PEERS`]
+    pub(crate) host: Option<String>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// How long to wait for an answer
+    #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "120")]
+    pub(crate) timeout: Duration,
+}
+
+impl AnyHost {
+    pub(crate) fn choose(self) -> Result<OneHost, Failure> {
+        let Self { host, json, timeout } = self;
+        Ok(OneHost { host: nodes::named_or_any(host)?, json, timeout })
+    }
+}
+
+/// The same for one group. A group other than 0 needs a node that has a replica of it.
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct AnyNode {
+    /// An admin socket, the directory that contains it, or HOST:PORT [default: from `PAXOS_PEERS`]
+    pub(crate) node: Option<String>,
+    /// The group, on a host of many [default: 0, whose members are the hosts]
+    #[arg(long, value_name = "N", value_parser = group)]
+    pub(crate) group: Option<GroupId>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// How long to wait for an answer
+    #[arg(long, value_name = "SECONDS", value_parser = timeout, default_value = "5")]
+    pub(crate) timeout: Duration,
+}
+
+impl AnyNode {
+    pub(crate) fn choose(self) -> Result<OneNode, Failure> {
+        let Self { node, group, json, timeout } = self;
+        Ok(OneNode { node: nodes::named_or_any(node)?, group, json, timeout })
+    }
 }
 
 /// The arguments of a verb that reads a stopped replica's directory.

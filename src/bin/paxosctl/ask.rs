@@ -1,8 +1,9 @@
-//! Sends requests to admin sockets.
+//! Sends requests to admin sockets, and to nodes on other machines.
 //!
 //! A paused node accepts connections but never answers, so requests need a timeout.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::ops::ControlFlow;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 use paxos::admin::{Answer, FaultCode, Request};
 
 use crate::outcome::Failure;
+
+pub(crate) type Sender = mpsc::Sender<Result<Answer, RequestError>>;
 
 /// A failed request.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -104,11 +107,12 @@ pub(crate) fn send(socket: &Path, request: Request) -> Answers {
 }
 
 /// Sends `request` and forwards each answer, until the last one or until either end closes.
-fn exchange(
-    socket: &Path,
-    request: &Request,
-    answers: &mpsc::Sender<Result<Answer, RequestError>>,
-) -> Result<(), RequestError> {
+fn exchange(socket: &Path, request: &Request, answers: &Sender) -> Result<(), RequestError> {
+    #[cfg(feature = "service")]
+    if let Some(address) = crate::nodes::as_address(socket) {
+        return crate::remote::exchange(address, request, answers);
+    }
+
     let mut stream = UnixStream::connect(socket).map_err(|error| connect_error(socket, &error))?;
     let lost = |error: &io::Error| {
         RequestError::NoAnswer(format!("the connection to {} broke: {error}", socket.display()))
@@ -119,25 +123,40 @@ fn exchange(
 
     // Read even if the write failed: the node may have sent its reason for closing the connection.
     while lines.read_until(b'\n', &mut line).map_err(|error| lost(&error))? > 0 {
-        let answer = match Answer::from_line(&line) {
-            Ok(Answer::Error(fault)) if fault.code == FaultCode::NoReplica => {
-                Err(RequestError::NoReplica(fault.reason))
-            }
-            Ok(Answer::Error(fault)) if fault.code == FaultCode::Waiting => {
-                Err(RequestError::Waiting(fault.reason))
-            }
-            Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
-            Ok(answer) => Ok(answer),
-            Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
-        };
-        let is_last =
-            request.verb() != Request::Watch.verb() && !matches!(answer, Ok(Answer::Progress(_)));
-        if answers.send(answer).is_err() || is_last {
+        let answer = Answer::from_line(&line)
+            .map_err(|error| RequestError::Refused(format!("{}: {error}", socket.display())));
+        if forward(answer, request, answers).is_break() {
             return Ok(());
         }
         line.clear();
     }
     sent.map_err(|error| lost(&error))
+}
+
+/// Passes an answer to the caller. Breaks if it is the last, or the caller has stopped waiting.
+pub(crate) fn forward(
+    answer: Result<Answer, RequestError>,
+    request: &Request,
+    answers: &Sender,
+) -> ControlFlow<()> {
+    let answer = match answer {
+        Ok(Answer::Error(fault)) if fault.code == FaultCode::NoReplica => {
+            Err(RequestError::NoReplica(fault.reason))
+        }
+        Ok(Answer::Error(fault)) if fault.code == FaultCode::Waiting => {
+            Err(RequestError::Waiting(fault.reason))
+        }
+        Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
+        other => other,
+    };
+
+    let is_last =
+        request.verb() != Request::Watch.verb() && !matches!(answer, Ok(Answer::Progress(_)));
+    if answers.send(answer).is_err() || is_last {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
 }
 
 fn connect_error(socket: &Path, error: &io::Error) -> RequestError {

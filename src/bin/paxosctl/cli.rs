@@ -22,9 +22,12 @@ See `paxosctl VERB --help` for a verb's options and examples.";
 const EXAMPLES: &str = "\
 paxosctl health /var/lib/kv
 paxosctl health --can-stop /var/lib/kv
+paxosctl health --cluster /var/lib/kv
 paxosctl status /var/lib/kv
 paxosctl status kv-data/1 kv-data/2 kv-data/3
+paxosctl status 10.0.0.1:7101
 paxosctl status --json /var/lib/kv
+paxosctl status --cluster --json /var/lib/kv
 paxosctl status --group 7 /var/lib/kv
 paxosctl members /var/lib/kv
 paxosctl members --json /var/lib/kv
@@ -182,7 +185,7 @@ mod tests {
     use paxos::{ReplicaId, Slot};
 
     use super::*;
-    use crate::args::{Directory, ManyNodes, OneNode};
+    use crate::args::{AnyNode, Directory, ManyNodes, OneNode};
     use crate::verbs::LogVerb;
 
     fn parsed(line: &str) -> Result<Invocation, String> {
@@ -210,6 +213,11 @@ mod tests {
             json: false,
             timeout: Duration::from_secs(seconds),
         }
+    }
+
+    fn any(seconds: u64) -> AnyNode {
+        let OneNode { node, group, json, timeout } = one(seconds);
+        AnyNode { node: Some(node), group, json, timeout }
     }
 
     fn one(seconds: u64) -> OneNode {
@@ -272,11 +280,11 @@ mod tests {
         let quorums = Some(RuleRequest::Accepting { count: 1 });
         let given = verb("set --voters 4,5 --observers 6 --quorums accepting:1 x");
         assert_eq!(given, Verb::Set { voters, observers, quorums, target: many(30) });
-        assert_eq!(verb("raise --level 7 x"), Verb::Raise { level: 7, target: one(15) });
-        assert_eq!(verb("watch --changes 3 x"), Verb::Watch { changes: Some(3), target: one(5) });
+        assert_eq!(verb("raise --level 7 x"), Verb::Raise { level: 7, target: any(15) });
+        assert_eq!(verb("watch --changes 3 x"), Verb::Watch { changes: Some(3), target: any(5) });
 
         let target = ManyNodes { nodes: vec!["-odd".into()], ..many(5) };
-        assert_eq!(verb("status -- -odd"), Verb::Status(target));
+        assert_eq!(verb("status -- -odd"), Verb::Status { cluster: false, target });
 
         let slot = Some(Slot::new(7));
         assert_eq!(verb("trim --slot 7 x"), Verb::Trim { slot, target: one(15) });
@@ -321,7 +329,7 @@ mod tests {
         for (line, expected) in [
             ("", "requires a subcommand"),
             ("explode c", "unrecognized subcommand 'explode'; see paxosctl --help"),
-            ("status", "not provided: <NODE>...; see paxosctl status --help"),
+            ("snapshot", "not provided: <NODE>; see paxosctl snapshot --help"),
             ("status --nonsense c", "unexpected argument '--nonsense'"),
             ("status --to 2 c", "unexpected argument '--to'"),
             ("metrics a b", "unexpected argument 'b'"),

@@ -24,6 +24,10 @@ const TEMPORARY_PREFIX: &str = ".paxosctl-export-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
+    if nodes::as_address(Path::new(&target.node)).is_some() {
+        let reason = "export works only on the node's own machine: from here, use paxosctl backup";
+        return Err(Failure::Failed(reason.to_owned()));
+    }
     if file == "-" {
         return to_standard_output(target);
     }

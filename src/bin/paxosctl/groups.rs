@@ -152,7 +152,7 @@ impl HostRow {
 }
 
 pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
-    let sockets = nodes::sockets(&target.nodes)?;
+    let sockets = nodes::sockets_or_all(target)?;
     let mut reports = Vec::new();
     let mut hosts = Vec::new();
     let mut errors = Vec::new();

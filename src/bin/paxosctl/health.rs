@@ -7,14 +7,21 @@ use serde_json::{Value, json};
 
 use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
-use crate::nodes;
 use crate::outcome::{Failure, print_line};
+use crate::{cluster, nodes};
 
 type Outcome = Result<HealthReport, RequestError>;
 
 /// With `can_stop`, the exit code says whether the node can be stopped, not whether it is ready.
-pub(crate) fn run(target: &ManyNodes, can_stop: bool) -> Result<(), Failure> {
-    let sockets = nodes::sockets_with_stopped(&target.nodes)?;
+pub(crate) fn run(target: &ManyNodes, can_stop: bool, is_cluster: bool) -> Result<(), Failure> {
+    if can_stop && target.nodes.is_empty() {
+        return Err(Failure::Usage("--can-stop needs the node that is to stop".to_owned()));
+    }
+    if is_cluster || cluster::is_implied(target) {
+        return cluster::health(target);
+    }
+
+    let sockets = nodes::sockets_with_stopped(target)?;
     if can_stop && sockets.len() > 1 {
         return Err(Failure::Usage(format!("--can-stop takes one node, not {}", sockets.len())));
     }
@@ -72,14 +79,17 @@ fn print_node(socket: &Path, outcome: &Outcome) {
         Ok(report) => report,
         Err(error) => return print_line(format_args!("unknown: {socket}\n  {error}")),
     };
+    print_report(&socket.to_string(), report);
+}
 
+pub(crate) fn print_report(place: &str, report: &HealthReport) {
     let verdict = match (report.ready, report.problems.is_empty()) {
         (true, true) => "ready",
         (true, false) => "ready, with warnings",
         (false, _) => "not ready",
     };
     let replica = report.replica.map_or_else(|| "a waiting node".to_owned(), |id| id.to_string());
-    print_line(format_args!("{verdict}: {replica} at {socket}"));
+    print_line(format_args!("{verdict}: {replica} at {place}"));
 
     for problem in &report.problems {
         print_line(format_args!("  {} ({}): {}", problem.name, problem.severity, problem.cause));

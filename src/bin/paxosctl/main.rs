@@ -1,4 +1,4 @@
-//! `paxosctl`: inspects and administers nodes over their admin sockets.
+//! `paxosctl`: inspects and administers nodes over their admin sockets, or from other machines.
 //!
 //! To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
 //! module. Every error is reported as one line on standard error.
@@ -14,6 +14,7 @@ mod backup;
 mod backups;
 mod change;
 mod cli;
+mod cluster;
 mod decommission;
 mod dispute;
 mod drain;
@@ -29,6 +30,8 @@ mod progress;
 mod raise;
 mod recover;
 mod recover_groups;
+#[cfg(feature = "service")]
+mod remote;
 mod removed;
 #[cfg(feature = "service")]
 mod restore;
@@ -76,8 +79,8 @@ fn run() -> Result<(), Failure> {
     };
 
     match verb {
-        Verb::Health { can_stop, target } => health::run(&target, can_stop),
-        Verb::Status(target) => status::run(&target),
+        Verb::Health { can_stop, cluster, target } => health::run(&target, can_stop, cluster),
+        Verb::Status { cluster, target } => status::run(&target, cluster),
         Verb::Members(target) => members::run(&target),
         Verb::Add { member, target } => change::add(&target, member),
         Verb::Observe { member, target } => change::observe(&target, member),
@@ -91,12 +94,14 @@ fn run() -> Result<(), Failure> {
             change::set(&target, voters, observers, quorums)
         }
         Verb::Quorums { quorums, target } => change::quorums(&target, quorums),
-        Verb::Raise { level, target } => raise::run(&target, level),
+        Verb::Raise { level, target } => raise::run(&target.choose()?, level),
         Verb::TransferLeader { to, target } => transfer::run(&target, to),
-        Verb::Watch { changes, target } => watch::run(&target, changes),
+        Verb::Watch { changes, target } => watch::run(&target.choose()?, changes),
         Verb::Metrics { node, group, timeout } => metrics::run(&node, group, timeout),
         Verb::Groups { filter, target } => groups::run(&target, &filter),
-        Verb::Decommission { hosts, cancel, target } => decommission::run(&target, &hosts, cancel),
+        Verb::Decommission { hosts, cancel, target } => {
+            decommission::run(&target.choose()?, &hosts, cancel)
+        }
         Verb::Drain(target) => drain::run(&target, Request::Drain),
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Retire { group, yes, target } => retire::run(&target, group, yes),
@@ -109,7 +114,7 @@ fn run() -> Result<(), Failure> {
         Verb::KeepState(target) => dispute::run(&target),
         Verb::AllowCopy(target) => allow_copy::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
-        Verb::Backup { target, url } => backup::run(&target, url),
+        Verb::Backup { target, url } => backup::run(&target.choose()?, url),
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
         #[cfg(feature = "service")]

@@ -11,7 +11,7 @@ use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
 pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
-    let sockets = nodes::sockets(&target.nodes)?;
+    let sockets = nodes::sockets(target)?;
     let answers = ask::all(&sockets, &in_group(target.group, Request::Members), target.timeout);
     let of = |(socket, answer)| match answer {
         Ok(Answer::Members(report)) => Ok(*report),

@@ -1,18 +1,58 @@
-//! Resolves NODE arguments to socket paths.
+//! Resolves NODE arguments to socket paths. The address of a node on another machine passes for one.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::args::ManyNodes;
 use crate::outcome::Failure;
 
 /// The name of the socket in a node's directory.
 const SOCKET: &str = "admin.sock";
 
-/// Returns the sockets of `nodes` in the order given, without duplicates.
-pub(crate) fn sockets(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
+pub(crate) const NONE_GIVEN: &str =
+    "name a node by its directory or as HOST:PORT, or set PAXOS_PEERS; see paxosctl --help";
+/// How long the peers get to answer, when no node is named.
+#[cfg(feature = "service")]
+const PEERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Returns the node as `HOST:PORT`, if it has that form and is no file.
+pub(crate) fn as_address(node: &Path) -> Option<&str> {
+    let text = node.to_str().filter(|text| !text.contains('/'))?;
+    let (host, port) = text.rsplit_once(':')?;
+    (!host.is_empty() && port.parse::<u16>().is_ok() && !node.exists()).then_some(text)
+}
+
+/// Returns one of the peers in the environment, or all members of their cluster.
+#[cfg(feature = "service")]
+fn from_environment(wants_all: bool) -> Result<Vec<PathBuf>, Failure> {
+    let addresses = if wants_all {
+        crate::remote::all_members(PEERS_TIMEOUT)?
+    } else {
+        vec![crate::remote::any_peer(PEERS_TIMEOUT)?]
+    };
+    Ok(addresses.into_iter().map(PathBuf::from).collect())
+}
+
+#[cfg(not(feature = "service"))]
+fn from_environment(_: bool) -> Result<Vec<PathBuf>, Failure> {
+    Err(Failure::Usage(NONE_GIVEN.to_owned()))
+}
+
+/// Like [`sockets`], but stands for all members if no node is named.
+pub(crate) fn sockets_or_all(target: &ManyNodes) -> Result<Vec<PathBuf>, Failure> {
+    if target.nodes.is_empty() { from_environment(true) } else { sockets(target) }
+}
+
+/// Returns the sockets of the nodes in the order given, without duplicates. If none is named, any
+/// peer answers for group 0.
+pub(crate) fn sockets(target: &ManyNodes) -> Result<Vec<PathBuf>, Failure> {
+    if target.nodes.is_empty() {
+        return from_environment(target.group.is_some());
+    }
+
     let mut sockets: Vec<PathBuf> = Vec::new();
-    for node in nodes {
+    for node in &target.nodes {
         for socket in resolve(Path::new(node))? {
             if !sockets.contains(&socket) {
                 sockets.push(socket);
@@ -23,9 +63,10 @@ pub(crate) fn sockets(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Like [`sockets`], but a directory of several nodes also yields those that were shut down.
-pub(crate) fn sockets_with_stopped(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
-    let mut sockets = sockets(nodes)?;
-    let children = nodes.iter().filter_map(|node| fs::read_dir(node).ok()).flatten().flatten();
+pub(crate) fn sockets_with_stopped(target: &ManyNodes) -> Result<Vec<PathBuf>, Failure> {
+    let mut sockets = sockets(target)?;
+    let children =
+        target.nodes.iter().filter_map(|node| fs::read_dir(node).ok()).flatten().flatten();
     for child in children {
         let socket = child.path().join(SOCKET);
         if child.path().join("replica/node.json").exists() && !sockets.contains(&socket) {
@@ -33,6 +74,14 @@ pub(crate) fn sockets_with_stopped(nodes: &[String]) -> Result<Vec<PathBuf>, Fai
         }
     }
     Ok(sockets)
+}
+
+/// Returns the named node, or else any peer.
+pub(crate) fn named_or_any(node: Option<String>) -> Result<String, Failure> {
+    match node {
+        Some(node) => Ok(node),
+        None => Ok(from_environment(false)?.remove(0).display().to_string()),
+    }
 }
 
 /// Returns the socket of `node`, which must not be a directory of several nodes.

@@ -13,8 +13,8 @@ use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
-use crate::nodes;
 use crate::outcome::{Failure, print_line};
+use crate::{cluster, nodes};
 
 /// The status age that raises an alarm. It is far above any reasonable heartbeat interval.
 const STALE_STATUS_AGE: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ struct NodeAnswer {
 
 /// Asks the nodes for their status. Leaves out those that do not run the group, unless none does.
 fn ask_all(target: &ManyNodes) -> Result<Vec<NodeAnswer>, Failure> {
-    let sockets = nodes::sockets(&target.nodes)?;
+    let sockets = nodes::sockets(target)?;
     let answers = ask::all(&sockets, &in_group(target.group, Request::Status), target.timeout);
     let of = |(socket, answer): (PathBuf, Result<Answer, RequestError>)| {
         let report = answer.and_then(|answer| {
@@ -46,8 +46,22 @@ fn ask_all(target: &ManyNodes) -> Result<Vec<NodeAnswer>, Failure> {
     Ok(answered)
 }
 
-pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
+pub(crate) fn run(target: &ManyNodes, is_cluster: bool) -> Result<(), Failure> {
+    if is_cluster || cluster::is_implied(target) {
+        return cluster::status(target);
+    }
+
     let answered = ask_all(target)?;
+    // A node of the low-level API or of an earlier release cannot ask the others.
+    if let [NodeAnswer { socket, report: Ok(_) }] = &answered[..]
+        && !target.json
+        && target.group.is_none()
+        && let Ok(report) = cluster::survey(socket, target.timeout)
+    {
+        cluster::print_status(&report);
+        return Ok(());
+    }
+
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
     if target.json {
         print_line(json!({ "nodes": answered.iter().map(as_json).collect::<Vec<_>>() }));
@@ -198,7 +212,7 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
 }
 
 /// Formats a duration with at most two units, such as `1h05m`.
-fn format_duration(time: Duration) -> String {
+pub(crate) fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -233,7 +247,7 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
 }
 
 /// Returns one line for each version of the library that the nodes run.
-fn version_notes<'a>(nodes: impl Iterator<Item = (ReplicaId, &'a str)>) -> Vec<String> {
+pub(crate) fn version_notes<'a>(nodes: impl Iterator<Item = (ReplicaId, &'a str)>) -> Vec<String> {
     let mut by_version = BTreeMap::<_, Vec<_>>::new();
     for (id, version) in nodes {
         by_version.entry(version).or_default().push(id.to_string());
@@ -294,7 +308,7 @@ fn raise_hint(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String
 }
 
 /// Returns an alarm if any running node is not connected to member `id`.
-fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String> {
+pub(crate) fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String> {
     let running = reports.iter().filter(|report| report.replica != id && report.stopped.is_none());
     let disconnected = running.filter(|report| !report.connected.contains(&id));
     let disconnected: Vec<_> = disconnected.map(|report| report.replica.to_string()).collect();
@@ -302,7 +316,7 @@ fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String
         .then(|| format!("! {id} is not connected to {}", disconnected.join(", ")))
 }
 
-fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
+pub(crate) fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
     let id = report.replica;
     let mut notes = Vec::new();
     if let Some(reason) = &report.stopped {

@@ -6,13 +6,16 @@ use clap::{Arg, ArgAction, ArgGroup, Parser, Subcommand};
 use paxos::admin::RuleRequest;
 use paxos::{GroupId, ReplicaId, Slot};
 
-use crate::args::{self, Directory, ManyNodes, NewMember, OneHost, OneNode};
+use crate::args::{self, AnyHost, AnyNode, Directory, ManyNodes, NewMember, OneHost, OneNode};
 use crate::groups::Filter;
 
 /// Inspect and administer the nodes of a cluster
 ///
 /// A NODE is an admin socket, a directory that contains admin.sock, or a directory of such
 /// directories. A node's data directory contains its socket by default.
+///
+/// From another machine, set `PAXOS_PEERS` and the credentials as for a node, and leave NODE out.
+/// To ask one particular node from there, give its HOST:PORT.
 ///
 /// Any node takes a change of the membership or the leader, and forwards it to the leader. Only
 /// nodes of the low-level API, such as `kv serve`, do not: for those, include the leader's socket.
@@ -38,16 +41,26 @@ pub(crate) enum Verb {
         /// Exit with 0 only if every quorum remains without this one node, ready or not
         #[arg(long, conflicts_with = "group")]
         can_stop: bool,
+        /// Have the node ask all members [default without NODE]
+        #[arg(long, conflicts_with_all = ["group", "can_stop"])]
+        cluster: bool,
         #[command(flatten)]
         target: ManyNodes,
     },
 
-    /// Show each node's role and progress, and any problems
+    /// Show each member's version, role, progress, resources and problems
     ///
+    /// Given one node, it shows all members, as that node finds them.
     /// `behind` counts the slots that another node has committed and this one has not applied.
-    /// The exit code is 1 if some nodes do not answer, and 3 if none does.
+    /// The exit code is 1 if some of the given nodes do not answer, and 3 if none does.
     #[command(verbatim_doc_comment)]
-    Status(ManyNodes),
+    Status {
+        /// Cover all members in --json and the exit code too [default without NODE]
+        #[arg(long, conflicts_with = "group")]
+        cluster: bool,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
 
     /// Show the voters and observers, and how many failures they tolerate
     ///
@@ -194,7 +207,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "N")]
         level: u32,
         #[command(flatten)]
-        target: OneNode,
+        target: AnyNode,
     },
 
     /// Transfer leadership to another voter, and wait until it leads
@@ -219,7 +232,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "N", value_parser = args::positive)]
         changes: Option<u64>,
         #[command(flatten)]
-        target: OneNode,
+        target: AnyNode,
     },
 
     /// Print a node's metrics as Prometheus text
@@ -265,7 +278,7 @@ pub(crate) enum Verb {
         #[arg(long)]
         cancel: bool,
         #[command(flatten)]
-        target: OneHost,
+        target: AnyHost,
     },
 
     /// Move every leader off a host before a planned stop, and wait for that
@@ -344,7 +357,7 @@ pub(crate) enum Verb {
     #[command(verbatim_doc_comment)]
     Backup {
         #[command(flatten)]
-        target: OneHost,
+        target: AnyHost,
         /// A directory, or an S3 bucket's URL [default: the node's `backup.url`]
         url: Option<String>,
     },

@@ -172,7 +172,8 @@ fn page(line: &[u8]) -> Option<Page> {
     if !protocol.starts_with("HTTP/1.") || words.next().is_some() {
         return None;
     }
-    Some(if matches!(method, "GET" | "HEAD") { Page::at(target) } else { Page::None })
+    // Some load balancers probe with `OPTIONS`.
+    Some(if matches!(method, "GET" | "HEAD" | "OPTIONS") { Page::at(target) } else { Page::None })
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::low_level::node::control::{self, reconfigure, transfer};
 use crate::low_level::node::{Node, NodeIdentity};
 use crate::operations::admin::alarm;
 use crate::operations::admin::change::ChangeRequest;
+use crate::operations::admin::cluster::ClusterReport;
 use crate::operations::admin::copies;
 use crate::operations::admin::diagnosis::Diagnosis;
 use crate::operations::admin::dispute;
@@ -54,6 +55,13 @@ pub(crate) trait Target: Send + Sync {
     fn metrics(&self) -> String;
     fn metric_sources(&self) -> &Sources;
     fn problems(&self) -> &Problems;
+    /// Asks all members for their reports. A node of the low-level API cannot.
+    fn survey(self: Arc<Self>) -> BoxFuture<'static, Option<ClusterReport>> {
+        async { None }.boxed()
+    }
+    fn has_console(&self) -> bool {
+        false
+    }
     /// Executes a request that reports its progress.
     fn run_long(
         self: Arc<Self>,
@@ -235,10 +243,7 @@ impl Handler {
     /// Dropping the future does not cancel the operation.
     pub(crate) async fn answer(&self, request: Request) -> Answer {
         match request {
-            Request::Status => {
-                let forwards = self.forward.is_some();
-                Answer::Status(Box::new(StatusReport { forwards, ..self.status() }))
-            }
+            Request::Status => Answer::Status(Box::new(self.status())),
             Request::Members => {
                 let status = self.shared.status();
                 let membership = self.shared.membership();
@@ -264,6 +269,7 @@ impl Handler {
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
             Request::Groups
+            | Request::Survey
             | Request::Backup { .. }
             | Request::RecoverGroups(_)
             | Request::Supersede { .. }
@@ -283,13 +289,14 @@ impl Handler {
         }
     }
 
-    fn status(&self) -> StatusReport {
+    pub(crate) fn status(&self) -> StatusReport {
         let status = self.shared.status();
         let membership = self.shared.membership();
         let at = self.shared.published_at();
         let slow_write = self.shared.published(|published| published.progress.slowness.write);
         StatusReport {
             slow_write,
+            forwards: self.forward.is_some(),
             ..StatusReport::of(self.identity, &status, &membership, at, self.now())
         }
     }

@@ -17,7 +17,9 @@ mod alarm;
 mod backups;
 pub(crate) mod bottlenecks;
 mod change;
+mod cluster;
 mod connection;
+mod console;
 mod copies;
 mod diagnosis;
 mod directory;
@@ -41,6 +43,9 @@ mod wire;
 pub use alarm::AlarmReport;
 pub use backups::{BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport};
 pub use change::ChangeRequest;
+pub use cluster::{
+    Activity, BackupAge, ClusterReport, ClusterState, NodeReport, SurveyedMember, TroubledGroup,
+};
 pub use connection::LINE_BYTES_MAX;
 pub use copies::AllowedCopiesReport;
 #[cfg(feature = "service")]
@@ -70,4 +75,6 @@ pub use rule::{RuleRequest, RuleTextError, WeightRequest};
 pub use serve::AdminServing;
 #[cfg(all(feature = "service", feature = "sim"))]
 pub(crate) use serve::serve_connection;
+#[cfg(feature = "service")]
+pub(crate) use serve::serve_request;
 pub use wire::{Answer, AnswerError, Fault, FaultCode, Request, VERSION};

@@ -1,4 +1,4 @@
-//! The HTTP pages `/readyz`, `/livez` and `/metrics`.
+//! The HTTP pages `/readyz`, `/livez` and `/metrics`, and the server for them and the console.
 //!
 //! # Invariants
 //!
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::base::problem::Problems;
 use crate::low_level::node::Node;
 use crate::operations::admin::connection::{AdminConn, Input, Page};
+use crate::operations::admin::console::{self, Console};
 use crate::operations::admin::handler::{Handler, Target};
 use crate::operations::admin::health::HealthReport;
 use crate::operations::admin::serve::{ACCEPT_PAUSE, DRAIN_BYTES_MAX, READ_BYTES};
@@ -29,6 +30,8 @@ use crate::types::metrics::{self, CONTENT_TYPE};
 const CONNECTIONS_MAX: usize = 16;
 /// The time allowed for a request and its response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pages other than the console's run no script and load nothing.
+pub(super) const PLAIN_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 type Pages = dyn Fn(&str) -> Option<ProbeResponse> + Send + Sync;
 
@@ -80,7 +83,7 @@ impl ProbeResponse {
     }
 
     /// Encodes the response. The answer to a `HEAD` request has no body.
-    pub(super) fn to_http(&self, is_head: bool) -> String {
+    pub(super) fn to_http(&self, is_head: bool, policy: &str) -> String {
         let Self { status, content_type, body } = self;
         let reason = match status {
             200 => "OK",
@@ -94,7 +97,7 @@ impl ProbeResponse {
         format!(
             "HTTP/1.1 {status} {reason}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\
              {allow}cache-control: no-store\r\n\
-             content-security-policy: default-src 'none'; style-src 'unsafe-inline'\r\n\
+             content-security-policy: {policy}\r\n\
              x-content-type-options: nosniff\r\nconnection: close\r\n\r\n{}",
             body.len(),
             if is_head { "" } else { body }
@@ -140,7 +143,8 @@ impl Probes {
         self.0.metric_sources().add(Arc::new(source));
     }
 
-    /// Serves the pages over HTTP/1.1, without authentication, until the future is dropped.
+    /// Serves the pages over HTTP/1.1, without authentication, until the future is dropped. A node of
+    /// the high-level API also serves its console at `/`, unless the setting `console` is off.
     ///
     /// A connection carries one request of up to 8 KiB, and lasts at most 10 seconds. With 16 open,
     /// a new one displaces the oldest.
@@ -151,6 +155,9 @@ impl Probes {
     /// Like [`Probes::serve`], but first offers the path of each request to `pages`, which must not
     /// block. Browsers are told to run no scripts in these pages, and to load nothing for them.
     /// A request for a known path gets the status 405 unless its method is `GET` or `HEAD`.
+    ///
+    /// The console links to the page `/details`, if there is one. It is also at `/console`, in case
+    /// `pages` takes `/`.
     pub async fn serve_with(
         self,
         listener: TcpListener,
@@ -160,6 +167,13 @@ impl Probes {
     }
 
     async fn accept(self, listener: TcpListener, pages: Option<Arc<Pages>>) -> Infallible {
+        let console = self.0.has_console().then(Arc::<Console>::default);
+        let mut surveys = JoinSet::new();
+        if let Some(console) = console.clone() {
+            let target = Arc::clone(&self.0);
+            surveys.spawn(async move { console.keep_current(&target).await });
+        }
+
         let mut tasks = JoinSet::new();
         let mut open = VecDeque::<AbortHandle>::new();
         loop {
@@ -174,24 +188,50 @@ impl Probes {
                 open.drain(..1).for_each(|oldest| oldest.abort());
             }
 
-            let answer = self.clone().answer(stream, pages.clone());
+            let answer = self.clone().answer(stream, pages.clone(), console.clone());
             open.push_back(tasks.spawn(timeout(CONNECTION_TIMEOUT, answer)));
             // Lets a burst of requests be answered before they displace each other.
             yield_now().await;
         }
     }
 
-    async fn answer(self, mut stream: TcpStream, pages: Option<Arc<Pages>>) -> io::Result<()> {
+    async fn respond(
+        &self,
+        page: Page,
+        parser: &AdminConn,
+        pages: Option<&Pages>,
+        console: Option<&Console>,
+    ) -> (ProbeResponse, &'static str) {
+        if let Some(own) = pages.and_then(|pages| own_response(pages, page, parser)) {
+            return (own, PLAIN_POLICY);
+        }
+
+        let has_details = || pages.is_some_and(|pages| pages(console::DETAILS_PATH).is_some());
+        if let Some((console, path)) = console.zip(parser.path())
+            && let Some(response) = console.get(path, has_details).await
+        {
+            let response = if parser.is_get_or_head() { response } else { wrong_method() };
+            return (response, console::POLICY);
+        }
+        (ProbeResponse::of(page, &*self.0), PLAIN_POLICY)
+    }
+
+    async fn answer(
+        self,
+        mut stream: TcpStream,
+        pages: Option<Arc<Pages>>,
+        console: Option<Arc<Console>>,
+    ) -> io::Result<()> {
         let mut parser = AdminConn::new();
         let mut buffer = [0; READ_BYTES];
-        let response = loop {
+        let (response, policy) = loop {
             match parser.next() {
                 Some(Input::Http(page)) => {
-                    let own = pages.as_deref().and_then(|pages| own_response(pages, &parser));
-                    break own.unwrap_or_else(|| ProbeResponse::of(page, &*self.0));
+                    break self.respond(page, &parser, pages.as_deref(), console.as_deref()).await;
                 }
                 Some(Input::Request(_) | Input::Fault(_)) => {
-                    break ProbeResponse::text(400, "expected an HTTP/1 request of at most 8 KiB");
+                    let reason = "expected an HTTP/1 request of at most 8 KiB";
+                    break (ProbeResponse::text(400, reason), PLAIN_POLICY);
                 }
                 None => match stream.read(&mut buffer).await? {
                     0 => return Ok(()),
@@ -200,7 +240,7 @@ impl Probes {
             }
         };
 
-        let mut text = response.to_http(parser.is_head());
+        let mut text = response.to_http(parser.is_head(), policy);
         // Scripts match on released status lines: shard-store's has the version of the request.
         if pages.is_some() && parser.is_http_1_0() {
             text = text.replacen("HTTP/1.1", "HTTP/1.0", 1);
@@ -214,12 +254,19 @@ impl Probes {
 }
 
 /// Returns the response of a server with its own `pages`, where it differs from a plain one's.
-fn own_response(pages: &Pages, parser: &AdminConn) -> Option<ProbeResponse> {
+fn own_response(pages: &Pages, page: Page, parser: &AdminConn) -> Option<ProbeResponse> {
     let path = parser.path()?;
     if parser.is_get_or_head() {
         return pages(path);
     }
+    if page != Page::None {
+        return None;
+    }
 
     let is_known = Page::at(path) != Page::None || pages(path).is_some();
-    is_known.then(|| ProbeResponse::text(405, "only GET and HEAD are allowed"))
+    is_known.then(wrong_method)
+}
+
+fn wrong_method() -> ProbeResponse {
+    ProbeResponse::text(405, "only GET and HEAD are allowed")
 }

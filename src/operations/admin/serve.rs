@@ -5,6 +5,7 @@
 //! - The number of connections, their idle time and their write time are limited.
 //! - A connection's requests are answered in order.
 
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::io;
 use std::path::Path;
@@ -20,7 +21,7 @@ use crate::low_level::node::Node;
 use crate::operations::admin::connection::{AdminConn, Input};
 use crate::operations::admin::handler::{Handler, Routed, Target};
 use crate::operations::admin::options::{AdminError, AdminOptions};
-use crate::operations::admin::probes::ProbeResponse;
+use crate::operations::admin::probes::{PLAIN_POLICY, ProbeResponse};
 use crate::operations::admin::socket::Socket;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::operations::backup::Progress;
@@ -150,7 +151,22 @@ pub(crate) async fn serve_connection(
     }
 }
 
-/// A Unix socket, or the cluster simulator's stream in memory.
+/// Answers one request that has already been read and authorized, and ends the connection.
+#[cfg(feature = "service")]
+pub(crate) async fn serve_request(
+    stream: Box<dyn Stream>,
+    target: Arc<dyn Target>,
+    request: Request,
+) -> io::Result<()> {
+    let write_timeout = AdminOptions::socket("").write_timeout;
+    let mut connection = Connection { stream, write_timeout };
+    match connection.execute(&target, request).await? {
+        ControlFlow::Continue(()) => connection.end().await,
+        ControlFlow::Break(()) => Ok(()),
+    }
+}
+
+/// A Unix socket, a control connection, or the cluster simulator's stream in memory.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -168,36 +184,14 @@ impl Connection {
                 None => return Ok(()),
                 Some(Input::Http(page)) => {
                     let response = ProbeResponse::of(page, &**target);
-                    self.write(response.to_http(conn.is_head()).as_bytes()).await?;
+                    self.write(response.to_http(conn.is_head(), PLAIN_POLICY).as_bytes()).await?;
                     return self.end().await;
                 }
-                Some(Input::Request(Request::Health)) => {
-                    self.send(&Answer::Health(target.health_report())).await?;
+                Some(Input::Request(request)) => {
+                    if self.execute(target, request).await?.is_break() {
+                        return Ok(());
+                    }
                 }
-                Some(Input::Request(Request::Metrics)) => {
-                    self.send(&Answer::Metrics(target.metrics())).await?;
-                }
-                Some(Input::Request(
-                    request @ (Request::Backup { .. }
-                    | Request::RecoverGroups(_)
-                    | Request::Supersede { .. }),
-                )) => self.run_long(target, request).await?,
-                Some(Input::Request(request)) => match Arc::clone(target).handler() {
-                    Err(fault) => self.send(&Answer::Error(fault)).await?,
-                    Ok(handler) => match handler.route(request).await {
-                        Routed::Answered(answer) => self.send(&answer).await?,
-                        Routed::Node(request, other) => {
-                            let handler = other.as_ref().unwrap_or(&handler);
-                            if request == Request::Watch {
-                                return self.watch(handler).await;
-                            }
-                            if request == Request::ExportStream {
-                                return self.export(handler).await;
-                            }
-                            self.send(&handler.answer(request).await).await?;
-                        }
-                    },
-                },
                 Some(Input::Fault(fault)) => {
                     let is_last = conn.is_closed() || fault.code == FaultCode::Idle;
                     self.send(&Answer::Error(fault)).await?;
@@ -207,6 +201,55 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Answers a request. Breaks if the connection has ended with it.
+    async fn execute(
+        &mut self,
+        target: &Arc<dyn Target>,
+        request: Request,
+    ) -> io::Result<ControlFlow<()>> {
+        let answer = if request == Request::Health {
+            Answer::Health(target.health_report())
+        } else if request == Request::Metrics {
+            Answer::Metrics(target.metrics())
+        } else if request == Request::Survey
+            && let Some(report) = Arc::clone(target).survey().await
+        {
+            Answer::Cluster(Box::new(report))
+        } else if matches!(
+            request,
+            Request::Backup { .. } | Request::RecoverGroups(_) | Request::Supersede { .. }
+        ) {
+            return self.run_long(target, request).await.map(ControlFlow::Continue);
+        } else {
+            match Arc::clone(target).handler() {
+                Ok(handler) => return self.execute_on_node(&handler, request).await,
+                Err(fault) => Answer::Error(fault),
+            }
+        };
+        self.send(&answer).await.map(ControlFlow::Continue)
+    }
+
+    async fn execute_on_node(
+        &mut self,
+        handler: &Handler,
+        request: Request,
+    ) -> io::Result<ControlFlow<()>> {
+        let answer = match handler.route(request).await {
+            Routed::Answered(answer) => answer,
+            Routed::Node(request, other) => {
+                let handler = other.as_ref().unwrap_or(handler);
+                if request == Request::Watch {
+                    return self.watch(handler).await.map(ControlFlow::Break);
+                }
+                if request == Request::ExportStream {
+                    return self.export(handler).await.map(ControlFlow::Break);
+                }
+                handler.answer(request).await
+            }
+        };
+        self.send(&answer).await.map(ControlFlow::Continue)
     }
 
     /// Reads the next request, or returns `None` at EOF. The timeout covers the whole request, so

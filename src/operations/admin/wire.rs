@@ -16,6 +16,7 @@ use crate::operations::admin::backups::{
     BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport,
 };
 use crate::operations::admin::change::ChangeRequest;
+use crate::operations::admin::cluster::ClusterReport;
 use crate::operations::admin::copies::AllowedCopiesReport;
 use crate::operations::admin::dispute::KeptStateReport;
 use crate::operations::admin::groups::{
@@ -112,15 +113,18 @@ pub enum Request {
     },
     /// Like [`Request::Export`], but sends the file on this connection, for the client to write.
     ExportStream,
+    /// Asks all members for their status and health.
+    Survey,
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 23] = [
+const VERBS: [(&str, ParseArguments); 24] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
+    ("survey", |rest| no_arguments(rest, Request::Survey)),
     ("metrics", |rest| no_arguments(rest, Request::Metrics)),
     ("watch", |rest| no_arguments(rest, Request::Watch)),
     ("transfer", |rest| {
@@ -279,6 +283,7 @@ impl Request {
             | Self::Status
             | Self::Members
             | Self::Health
+            | Self::Survey
             | Self::Metrics
             | Self::Watch
             | Self::Snapshot
@@ -299,6 +304,7 @@ impl Request {
             Self::Status => "status",
             Self::Members => "members",
             Self::Health => "health",
+            Self::Survey => "survey",
             Self::Metrics => "metrics",
             Self::Watch => "watch",
             Self::Transfer { .. } => "transfer",
@@ -428,6 +434,8 @@ pub enum Answer {
     Exporting(SnapshotReport),
     /// The answer to [`Request::AllowCopy`].
     CopiesAllowed(AllowedCopiesReport),
+    /// The answer to [`Request::Survey`].
+    Cluster(Box<ClusterReport>),
 }
 
 /// An error answer.
@@ -544,6 +552,7 @@ mod tests {
             Request::Decommission { hosts: vec![ReplicaId::new(4)], step: DecommissionStep::Wait },
             Request::Drain,
             Request::Undrain,
+            Request::Survey,
             Request::InGroup { group: GroupId::new(7), request: Box::new(Request::Retire) },
             Request::InGroup {
                 group: GroupId::new(u64::MAX),

@@ -143,6 +143,11 @@ impl Driver {
                 .values()
                 .map(|peer| peer.committed)
                 .fold(status.committed, Slot::max),
+            peer_prefixes: if self.group.number() == 0 {
+                self.progress.peers.iter().map(|(id, peer)| (*id, peer.committed)).collect()
+            } else {
+                Vec::new()
+            },
             live_peers,
             stall: self.measure_stall(status, now),
         }

@@ -25,10 +25,11 @@ impl Driver {
 
     /// Returns the room in the link to a peer, if other groups share it.
     pub(super) fn room_to(&mut self, peer: ReplicaId, now: Time) -> Option<LinkRoom> {
-        Some(self.in_transit_to(peer).load.as_ref()?.room(now))
+        let has_precedence = self.queue.drain.has_precedence(now);
+        Some(self.in_transit_to(peer).load.as_ref()?.room(has_precedence, now))
     }
 
-    /// Tells the queue about the links that its commands need. Small commands are never held back.
+    /// Tells the queue about the links that its commands need, once they add up to a large frame.
     #[inline]
     pub(super) fn check_links(&mut self, now: Time) {
         let is_large = self.hosted.is_some() && self.queue.pending_bytes() >= LARGE_BYTES;

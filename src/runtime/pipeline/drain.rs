@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A node with nothing in flight sends a command, whatever its size. So does one that has sent
-//!   none for [`LOST_AFTER`].
+//!   none for [`LOST_AFTER`]. On a host, it may first wait for its turn in a shared link.
 //! - A command that has timed out stays in flight until its slot, or a later batch's, is applied.
 //! - A command is refused only while the drain rate has been measured under a full load, twice in a
 //!   row, without growing.
@@ -26,6 +26,8 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 const LIFETIME_DELAYS: u32 = 4;
 /// A forwarded command passes two links, and their delays vary. It is given this many times the last.
 const LINK_DELAYS: u32 = 3;
+/// A group that has sent nothing for this long gets the next room in a shared link.
+const PRECEDENCE_AFTER: Duration = Duration::from_secs(1);
 const LINK_PAUSE_MIN: Duration = Duration::from_millis(5);
 /// An overload is reported for this long after the last refusal.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
@@ -109,6 +111,10 @@ impl Drain {
         if let Some(link) = self.link.take().filter(|link| link.bytes == 0) {
             self.link_retry_at = now.after((link.delay / 8).max(LINK_PAUSE_MIN));
         }
+    }
+
+    pub(crate) fn has_precedence(&self, now: Time) -> bool {
+        now.since(self.sent_at) >= PRECEDENCE_AFTER
     }
 
     pub(crate) fn link_retry_at(&self) -> Time {

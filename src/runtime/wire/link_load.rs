@@ -14,6 +14,8 @@ pub(crate) const FIRST_BYTES_PER_SECOND: u64 = 625_000;
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// A link may always carry this much, and no more until its first answer.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
+/// The time for which a full link keeps its next room for a group with precedence, which polls.
+const RESERVATION: Duration = Duration::from_millis(250);
 
 /// A frame's place in its link.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +46,8 @@ struct Totals {
     measured: Option<(Duration, u64)>,
     /// The bytes that may be in transit.
     window_bytes: u64,
+    /// Until then, only a group with precedence finds room.
+    reserved_until: Time,
 }
 
 /// A handle to the measurements of one link. Cheap to clone.
@@ -102,15 +106,23 @@ impl LinkLoad {
         now.since(totals.progress_at) < patience.min(SILENCE_MAX)
     }
 
-    pub(crate) fn room(&self, now: Time) -> LinkRoom {
-        let totals = self.lock();
+    /// A busy group learns first that its own frame has arrived, and would take all the room. So a
+    /// caller with precedence that finds none reserves the next.
+    pub(crate) fn room(&self, has_precedence: bool, now: Time) -> LinkRoom {
+        let mut totals = self.lock();
         let is_silent = now.since(totals.progress_at) >= SILENCE_MAX;
         let in_transit = if is_silent { 0 } else { totals.sent_bytes - totals.arrived_bytes };
         let (delay, bytes_per_second) =
             totals.measured.unwrap_or((Duration::ZERO, FIRST_BYTES_PER_SECOND));
 
+        let bytes = totals.window_bytes.max(WINDOW_BYTES_MIN).saturating_sub(in_transit);
+        if has_precedence {
+            totals.reserved_until =
+                if bytes == 0 { now.after(RESERVATION + delay / 8) } else { now };
+        }
+
         LinkRoom {
-            bytes: totals.window_bytes.max(WINDOW_BYTES_MIN).saturating_sub(in_transit),
+            bytes: if now < totals.reserved_until { 0 } else { bytes },
             delay: if in_transit == 0 { Duration::ZERO } else { delay },
             bytes_per_second,
         }
@@ -129,14 +141,14 @@ mod tests {
     }
 
     fn is_full(link: &LinkLoad, millis: u64) -> bool {
-        link.room(at(millis)).bytes == 0
+        link.room(false, at(millis)).bytes == 0
     }
 
     /// **F9** The groups of a host measure their frames of 16 KiB or more together, for each other
     /// host. F8 withholds a copy while the first may be waiting behind other groups' frames. A group
     /// holds its own large commands back while the links that they need carry more than they have been
     /// seen to deliver in an eighth of the request timeout, beyond the time for a round trip and two
-    /// writes. The limit starts at 64 KiB.
+    /// writes. The limit starts at 64 KiB. A group that has sent nothing for a second gets the next room.
     #[test]
     fn slow_link_is_full_until_its_queue_is_short() {
         let link = LinkLoad::default();
@@ -163,6 +175,18 @@ mod tests {
 
         assert!(!is_full(&link, 3000));
         assert!(!link.is_queued(unanswered, at(500)));
+    }
+
+    #[test]
+    fn group_with_precedence_gets_the_next_room() {
+        let link = LinkLoad::default();
+        let busy = link.on_sent(BYTES, at(0));
+        assert_eq!(link.room(true, at(100)).bytes, 0);
+
+        link.on_answered(busy, DELAY_MAX, at(200));
+        assert!(is_full(&link, 200), "the busy group waits");
+        assert!(link.room(true, at(210)).bytes > 0);
+        assert!(!is_full(&link, 210));
     }
 
     #[test]

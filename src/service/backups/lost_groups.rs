@@ -143,6 +143,11 @@ async fn examine(
         return Ok(None);
     }
 
+    let is_damaged = |host: &ReplicaId| host_reports.damaged.contains(&(group, *host));
+    // Such voters still elect a leader, which an empty joiner follows without ever getting a state.
+    let are_all_damaged = live.is_empty() && lost.iter().all(is_damaged);
+    let counts = |replica: &ReplicaState| !are_all_damaged || replica.committed > Slot::ZERO;
+
     let hosts: BTreeSet<_> =
         groups.hosts_of(group).await.map_err(text)?.into_iter().chain(live).collect();
     let mut best: Option<(ReplicaState, ReplicaId)> = None;
@@ -150,7 +155,7 @@ async fn examine(
         if host_reports.is_live(state, group, host) {
             let reply = ask(groups, host, Call::Probe(group)).await?;
             let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
-            best = best.max(replica.map(|replica| (replica, host)));
+            best = best.max(replica.filter(counts).map(|replica| (replica, host)));
         }
     }
 
@@ -158,11 +163,7 @@ async fn examine(
     Ok((!has_leader).then(|| LostGroupReport {
         group,
         kind: placement.kind,
-        damaged: lost
-            .iter()
-            .copied()
-            .filter(|host| host_reports.damaged.contains(&(group, *host)))
-            .collect(),
+        damaged: lost.iter().copied().filter(is_damaged).collect(),
         lost,
         survivor: best.map(|(_, host)| host),
         committed: best.map_or(Slot::ZERO, |(replica, _)| replica.committed),

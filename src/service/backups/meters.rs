@@ -1,8 +1,9 @@
 //! The metrics of scheduled backups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::operations::admin::BackupAge;
 use crate::types::metrics::{MetricKind, Page};
 
 /// What this node knows of the scheduled backups.
@@ -19,6 +20,15 @@ pub(super) struct BackupMeters {
 }
 
 impl BackupMeters {
+    pub(super) fn age(&self, now: SystemTime) -> Option<BackupAge> {
+        let known =
+            |cell: &AtomicU64| Some(cell.load(Ordering::Relaxed)).filter(|value| *value > 0);
+        let interval = Duration::from_secs(known(&self.interval_seconds)?);
+        let age = known(&self.completed_seconds)
+            .map(|completed| Duration::from_secs(unix_seconds(now).saturating_sub(completed)));
+        Some(BackupAge { interval, age })
+    }
+
     pub(super) fn metrics(&self) -> Page {
         let mut page = Page::with_prefix("paxos_backup_");
         if self.interval_seconds.load(Ordering::Relaxed) == 0 {

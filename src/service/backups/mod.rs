@@ -37,7 +37,7 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 
 pub(super) use self::calls::answer_call;
 use self::take::{Writing, take};
-use crate::operations::admin::{Answer, BackupReport, Request};
+use crate::operations::admin::{Answer, BackupAge, BackupReport, Request};
 use crate::operations::backup::Progress;
 use crate::operations::backup_store::{BackupOptions, Destination, offload};
 use crate::service::backups::dump::DumpSlot;
@@ -89,6 +89,11 @@ impl Backups {
 
     pub(super) fn metrics(&self) -> Page {
         self.meters.metrics()
+    }
+
+    /// Returns the age of the newest backup that this node knows, if it has a schedule.
+    pub(crate) fn age(&self) -> Option<BackupAge> {
+        self.meters.age(paxos_env::time::system_now())
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {

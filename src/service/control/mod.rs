@@ -8,3 +8,4 @@ pub(super) mod certificates;
 pub(super) mod exchange;
 pub(super) mod network;
 pub(super) mod peers;
+pub(super) mod stream;

@@ -25,6 +25,7 @@ pub(super) mod kinds;
 pub(super) mod launch;
 mod locate;
 mod moves;
+mod overview;
 mod rebalance;
 mod rebuild;
 mod removal;

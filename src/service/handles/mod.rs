@@ -8,4 +8,5 @@ pub(super) mod app_node;
 mod host_groups;
 pub(super) mod host_service;
 pub(super) mod opener;
+pub(super) mod remote_admin;
 pub(super) mod service;

@@ -16,10 +16,12 @@ use crate::service::protocol::profile::Origin;
 use crate::service::protocol::waiting::Waiting;
 use crate::service::reporter::Reporter;
 use crate::service::state::{FOUNDING_DELAY, Phase, State};
+use crate::types::options::timeouts::STRETCH_MAX;
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
-/// Election timeouts after which the peers have noticed that a process is gone.
-const DISCONNECT_TIMEOUTS: u32 = 4;
+/// Election timeouts after which the peers have noticed that a process is gone, even if they have
+/// stretched theirs.
+const DISCONNECT_TIMEOUTS: u32 = STRETCH_MAX + 2;
 
 /// Looks for another process that runs this replica, and returns the evidence. `recorded` is the
 /// address at which the directory last ran. Rule J11.
@@ -39,9 +41,10 @@ pub(crate) async fn find_original(
         Some((address.clone(), node.ok()?.ok()?))
     };
 
-    let deadline = Instant::now() + election_timeout * DISCONNECT_TIMEOUTS;
+    let mut waited = Duration::ZERO;
     loop {
-        let is_last_round = Instant::now() >= deadline;
+        let is_last_round = waited >= election_timeout * DISCONNECT_TIMEOUTS;
+        let began = Instant::now();
         let probes: Vec<_> = addresses.iter().map(|address| probe(address)).collect();
         let mut witness = None;
         for (address, node) in join_all(probes).await.into_iter().flatten() {
@@ -59,7 +62,10 @@ pub(crate) async fn find_original(
         if witness.is_none() || is_last_round {
             return witness;
         }
+
+        // A witness that took long to answer may have been suspended, with its clock stopped.
         sleep(ROUND_PAUSE).await;
+        waited += began.elapsed().min(election_timeout.max(ROUND_PAUSE));
     }
 }
 

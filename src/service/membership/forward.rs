@@ -137,6 +137,8 @@ pub(crate) async fn execute(
             | Request::Concede { .. }
             | Request::MayReplace { .. }
             | Request::Gossip { .. }
+            | Request::Report
+            | Request::Admin(_)
             | Request::Client(_) => {
                 unreachable!("only changes and transfers are forwarded")
             }

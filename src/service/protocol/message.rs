@@ -12,6 +12,7 @@ use crate::runtime::status::Changed;
 use crate::service::error::OperationError;
 use crate::service::protocol::description::Description;
 use crate::service::protocol::gossip_table::Update;
+use crate::service::protocol::own_report::OwnReport;
 
 /// The longest time that a node holds a [`Request::Watch`].
 pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,17 +61,22 @@ pub(crate) enum Request {
     Client(ReplicaId),
     /// Gossip from the host at this address, which has no link to the receiver.
     Gossip { cluster: ClusterId, address: String, update: Update },
+    /// Asks for a [`Response::Report`], which follows an immediate [`Response::Accepted`].
+    Report,
+    /// An operator's request, as a line of the admin protocol. Its answers follow as such lines.
+    Admin(String),
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) enum Response {
     Description(Box<Description>),
-    /// The answer to `Join`, `Move`, `Concede`, `MayReplace` and `Client`.
+    /// The answer to `Join`, `Move`, `Concede`, `MayReplace`, `Client` and `Admin`.
     Accepted,
     Changed(Changed),
     Transferred(Ballot),
     Gossip(Update),
     Failed(OperationError),
+    Report(Box<OwnReport>),
 }
 
 /// Returns whether the other side runs a release that does not know the request.

@@ -7,6 +7,7 @@ pub(super) mod description;
 pub(super) mod gossip_table;
 pub(super) mod message;
 pub(super) mod orders;
+pub(super) mod own_report;
 pub(super) mod presence;
 pub(super) mod profile;
 mod version_vector;

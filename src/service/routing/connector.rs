@@ -131,7 +131,7 @@ async fn discover(
 }
 
 /// Refuses a node that lacks a name that the client's settings have.
-fn check_names(settings: &Settings, node: Description) -> Result<Description, String> {
+pub(crate) fn check_names(settings: &Settings, node: Description) -> Result<Description, String> {
     let names = node.profile.as_ref().map(|profile| &profile.names);
     let difference = names.and_then(|names| Names::of(settings).or(names).difference(names));
     difference.map_or(Ok(node), Err)

@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 
 use crate::base::problem::Problems;
 use crate::operations::admin::{
-    AdminOptions, AdminServing, Answer, Fault, FaultCode, Handler, HealthReport, Request, Target,
+    AdminOptions, AdminServing, Answer, ClusterReport, Fault, FaultCode, Handler, HealthReport,
+    Request, Target,
 };
 use crate::operations::backup::Progress;
 use crate::service::backups;
@@ -71,6 +72,14 @@ impl Target for Parts {
 
     fn metrics(&self) -> String {
         self.prometheus()
+    }
+
+    fn survey(self: Arc<Self>) -> BoxFuture<'static, Option<ClusterReport>> {
+        async move { Some(self.surveyor.survey().await) }.boxed()
+    }
+
+    fn has_console(&self) -> bool {
+        self.surveyor.has_console
     }
 
     fn run_long(

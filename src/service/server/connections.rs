@@ -9,10 +9,12 @@ use paxos_core::ids::{Epoch, ReplicaId};
 use paxos_core::port::ClientLink;
 use paxos_transport_quic::{Caller, ControlListener, ControlStream};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
+use crate::operations::admin::serve_request;
 use crate::service::control::exchange;
+use crate::service::control::stream::LinkStream;
 use crate::service::error::OperationError;
 use crate::service::gossip;
 use crate::service::groups::any_replica::AnyReplica;
@@ -21,12 +23,13 @@ use crate::service::membership::{Members, address, admit, forward, rejoin, rotat
 use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::message::{Request, Response, WATCH_TIMEOUT};
 use crate::service::protocol::profile::Rival;
-use crate::service::server::Parts;
 use crate::service::server::client_link::PerClient;
+use crate::service::server::{Parts, operators};
 use crate::service::state::State;
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
+const WAITS_TO_JOIN: &str = "the node at its address has not started a replica";
 
 /// Answers connections until it is cancelled. The endpoint limits their number.
 pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
@@ -36,19 +39,50 @@ pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
         let parts = Arc::clone(&parts);
         connections.spawn(async move {
             let remote = stream.link.remote();
-            let limit = parts.state.operation_timeout().saturating_mul(2).max(WATCH_TIMEOUT * 2);
-            if let Ok(Err(error)) = timeout(limit, answer(&parts, stream)).await {
+            if let Err(error) = serve_stream(parts, stream).await {
                 tracing::debug!(remote, %error, "a control connection failed");
             }
         });
     }
 }
 
-async fn answer(parts: &Parts, stream: ControlStream) -> io::Result<()> {
+async fn serve_stream(parts: Arc<Parts>, stream: ControlStream) -> io::Result<()> {
     let state = &parts.state;
     let ControlStream { mut link, caller, .. } = stream;
     let request = timeout(state.request_timeout(), exchange::read(&mut *link)).await?;
+    let Ok(Request::Admin(line)) = &request else {
+        let limit = state.operation_timeout().saturating_mul(2).max(WATCH_TIMEOUT * 2);
+        return timeout(limit, answer(&parts, link, &caller, request)).await.unwrap_or(Ok(()));
+    };
+
+    // A watch or a backup may take any time.
+    let admitted = operators::admit(state, &caller, &*link, line);
+    let response = admitted.clone().map_or_else(Response::Failed, |_| Response::Accepted);
+    timeout(state.request_timeout(), exchange::write(&mut *link, &response)).await??;
+    match admitted {
+        Ok(request) => serve_request(Box::new(LinkStream(link)), parts, request).await,
+        Err(_) => Ok(()),
+    }
+}
+
+async fn answer(
+    parts: &Parts,
+    mut link: Box<dyn ClientLink>,
+    caller: &Caller,
+    request: io::Result<Request>,
+) -> io::Result<()> {
+    let state = &parts.state;
     let outcome = match request {
+        Ok(Request::Report) => match operators::check_caller(state, caller) {
+            Ok(()) => {
+                // The caller takes this for the round trip, so it does not wait for the report.
+                exchange::write(&mut *link, &Response::Accepted).await?;
+                yield_now().await;
+                let waiting = || OperationError::Unavailable(WAITS_TO_JOIN.to_owned());
+                parts.surveyor.own_report().map(Response::Report).ok_or_else(waiting)
+            }
+            Err(error) => Err(error),
+        },
         Ok(Request::Client(replica)) => match client_queue(parts, replica) {
             Ok(queue) => {
                 exchange::write(&mut *link, &Response::Accepted).await?;
@@ -81,7 +115,7 @@ async fn answer(parts: &Parts, stream: ControlStream) -> io::Result<()> {
         Ok(Request::Gossip { address, .. }) => {
             Err(not_a_node_at(&address.escape_debug().to_string()))
         }
-        Ok(request) => on_replica(parts, &caller, request).await,
+        Ok(request) => on_replica(parts, caller, request).await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(OperationError::Refused(error.to_string()))
         }

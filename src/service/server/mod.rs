@@ -8,6 +8,7 @@ pub(super) mod calls;
 mod client_link;
 pub(super) mod connections;
 mod metrics;
+mod operators;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use crate::service::membership::Members;
 use crate::service::routing::Routing;
 use crate::service::server::calls::HandlerSlot;
 use crate::service::state::State;
+use crate::service::survey::Surveyor;
 use crate::settings::Settings;
 use crate::types::metrics::sources::Sources;
 
@@ -35,6 +37,7 @@ pub(crate) struct Parts {
     pub(crate) leader_tasks: Arc<LeaderTasks>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) surveyor: Arc<Surveyor>,
     /// Answers the application's calls from other hosts.
     pub(crate) handler: HandlerSlot,
     /// The text given to [`crate::HostService::publish_metrics`].
@@ -48,6 +51,10 @@ impl Parts {
         let disputes =
             Arc::new(Disputes::new(Arc::clone(&state), settings, opened.directory.path()));
         let leader_tasks = Arc::new(LeaderTasks::new(Arc::clone(&state)));
+        let dir = opened.directory.path();
+        let backups = Arc::new(Backups::new(Arc::clone(&state), &settings.backup, dir));
+        let surveyor =
+            Surveyor::new(Arc::clone(&state), Arc::clone(&backups), dir, settings.console);
 
         Self {
             members: Arc::new(Members::new(Arc::clone(&state), Arc::clone(&disputes), settings)),
@@ -57,11 +64,8 @@ impl Parts {
                 Arc::clone(&leader_tasks),
                 settings,
             )),
-            backups: Arc::new(Backups::new(
-                Arc::clone(&state),
-                &settings.backup,
-                opened.directory.path(),
-            )),
+            surveyor: Arc::new(surveyor),
+            backups,
             handler: HandlerSlot::default(),
             application_metrics: watch::Sender::default(),
             metric_sources: Sources::default(),

@@ -1,6 +1,6 @@
 //! The read-only HTTP endpoints: health checks, metrics, the version and a status page.
 //!
-//! `/` is a live view of the cluster, built on `/status`.
+//! `/` is a live view of the members' keys, leases and watches, built on `/status`.
 
 use std::sync::atomic::Ordering;
 

@@ -1,9 +1,10 @@
-//! The status page: one host's view of the cluster, as HTML and as JSON.
+//! The status port: the library's console, and one host's view of the shards, as HTML and as JSON.
 //!
 //! | Path | Content |
 //! |---|---|
-//! | `/` | The page, which reloads itself. |
-//! | `/paused` | The page without reloading, for screen readers and for copying text. |
+//! | `/` | The console, which links to the next page. |
+//! | `/details` | The shards, clocks and request rates. It reloads itself. |
+//! | `/paused` | That page without reloading, for screen readers and for copying text. |
 //! | `/status.json` | The [`Overview`](crate::Overview), with the verdict, the merges and each host's measurements. |
 //! | `/readyz`, `/livez`, `/metrics` | The library's [`Probes`](paxos::admin::Probes). |
 //!
@@ -26,8 +27,8 @@ pub async fn serve(listener: TcpListener, hosted: Hosted) {
 
 fn respond(hosted: &Hosted, path: &str) -> Option<ProbeResponse> {
     match path {
-        "/" | "/paused" => {
-            let html = page::render(&Report::collect(hosted), path == "/");
+        "/details" | "/paused" => {
+            let html = page::render(&Report::collect(hosted), path == "/details");
             Some(ProbeResponse::ok("text/html; charset=utf-8", html))
         }
         "/status.json" => {

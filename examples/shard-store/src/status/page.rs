@@ -1,7 +1,6 @@
 //! Renders a [`Report`] as HTML. All variable text passes through [`escape`].
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
 
@@ -13,19 +12,8 @@ use crate::{HostRow, Overview, ShardRow, SplitRow};
 const STYLE: &str = include_str!("style.css");
 const REFRESH_SECONDS: u32 = 2;
 /// The columns that are aligned to the right.
-const QUANTITIES: [&str; 11] = [
-    "Replicas",
-    "Leaders",
-    "Keys",
-    "Size",
-    "Locks",
-    "Memory",
-    "Disk free",
-    "Requests/s",
-    "Failures/s",
-    "Median",
-    "99th percentile",
-];
+const QUANTITIES: [&str; 7] =
+    ["Keys", "Size", "Locks", "Requests/s", "Failures/s", "Median", "99th percentile"];
 
 enum Cell {
     Text(String),
@@ -72,7 +60,7 @@ pub(super) fn render(report: &Report, refreshes: bool) -> String {
         let refresh = format!(r#"<meta http-equiv="refresh" content="{REFRESH_SECONDS}">"#);
         (refresh, r#"<a href="paused">Pause updates</a>"#)
     } else {
-        (String::new(), r#"<a href="./">Resume updates</a>"#)
+        (String::new(), r#"<a href="details">Resume updates</a>"#)
     };
 
     let (class, state) = match report.verdict.state {
@@ -100,7 +88,7 @@ pub(super) fn render(report: &Report, refreshes: bool) -> String {
 <h1>{title}</h1>
 <p class="verdict {class}" role="status"><b>{state}:</b> {reason}.</p>
 <p>{summary}
-{toggle} &middot; <a href="status.json">JSON</a></p>
+{toggle} &middot; <a href="./">Members and problems</a> &middot; <a href="status.json">JSON</a></p>
 {sections}</main>
 </body>
 </html>
@@ -133,16 +121,13 @@ fn summary(report: &Report) -> String {
 
 fn sections(report: &Report) -> String {
     let Overview { hosts, shards, splits, .. } = &report.overview;
-    let host_columns =
-        ["Host", "Address", "Reachable", "Version", "Replicas", "Leaders", "Clock guard"];
-    let load_columns =
-        ["Host", "Requests/s", "Failures/s", "Median", "99th percentile", "Memory", "Disk free"];
+    let host_columns = ["Host", "Address", "Reachable", "Clock guard"];
+    let load_columns = ["Host", "Requests/s", "Failures/s", "Median", "99th percentile"];
     let shard_columns =
         ["Shard", "State", "From", "Before", "Leader", "Voters", "Keys", "Size", "Locks"];
 
     [
-        section("Problems", ["Hosts", "Cause", "Remedy"], problem_rows(report)),
-        section("Hosts", host_columns, hosts.iter().map(|host| host_row(report, host))),
+        section("Hosts", host_columns, hosts.iter().map(host_row)),
         section(
             "Load in the last second",
             load_columns,
@@ -168,25 +153,7 @@ fn sections(report: &Report) -> String {
     .concat()
 }
 
-/// Lists each problem once, with the hosts that report it. Warnings come last.
-fn problem_rows(report: &Report) -> impl Iterator<Item = [Cell; 3]> {
-    let mut hosts = BTreeMap::<_, Vec<_>>::new();
-    for (id, vitals) in &report.vitals {
-        for problem in &vitals.problems {
-            hosts
-                .entry((!problem.is_unready(), &problem.cause, &problem.remedy))
-                .or_default()
-                .push(*id);
-        }
-    }
-
-    hosts.into_iter().map(|((is_warning, cause, remedy), hosts)| {
-        let cause = if is_warning { text(cause) } else { Cell::Problem(cause.clone()) };
-        [Cell::Text(host_list(&hosts)), cause, text(remedy)]
-    })
-}
-
-fn host_row(report: &Report, host: &HostRow) -> [Cell; 7] {
+fn host_row(host: &HostRow) -> [Cell; 4] {
     let yes = text(if host.is_draining { "yes, draining" } else { "yes" });
     let (reachable, clock) = match (host.is_reachable, &host.clock_fault) {
         (false, _) => (Cell::Problem("no".into()), text("unknown")),
@@ -194,29 +161,15 @@ fn host_row(report: &Report, host: &HostRow) -> [Cell; 7] {
         (true, None) => (yes, text("ok")),
     };
 
-    let version = match report.vitals.get(&host.id) {
-        Some(vitals) => Cell::Text(format!("{}, level {}", vitals.version, vitals.level)),
-        None if host.is_reachable && report.level == 0 => text("an earlier release"),
-        None => text("unknown"),
-    };
-    [
-        text(host.id),
-        text(&host.address),
-        reachable,
-        version,
-        text(host.replicas),
-        text(host.leaders),
-        clock,
-    ]
+    [text(host.id), text(&host.address), reachable, clock]
 }
 
-fn load_row(id: u16, vitals: &Vitals) -> [Cell; 7] {
+fn load_row(id: u16, vitals: &Vitals) -> [Cell; 5] {
     let traffic = vitals.traffic;
     let millis = |micros: u64| match micros {
         ..10_000 => Cell::Text(format!("{}.{:02} ms", micros / 1000, micros % 1000 / 10)),
         _ => Cell::Text(format!("{} ms", micros / 1000)),
     };
-    let disk = vitals.disk.map(|of| format!("{} of {}", size(of.free_bytes), size(of.total_bytes)));
     let failures = match traffic.failures_per_second {
         0 => text(0),
         rate => Cell::Problem(rate.to_string()),
@@ -228,8 +181,6 @@ fn load_row(id: u16, vitals: &Vitals) -> [Cell; 7] {
         failures,
         traffic.median_micros.map_or(text("idle"), millis),
         traffic.p99_micros.map_or(text("idle"), millis),
-        vitals.memory_bytes.map(size).map_or(text("unknown"), Cell::Text),
-        disk.map_or(text("unknown"), Cell::Text),
     ]
 }
 
@@ -342,12 +293,7 @@ mod tests {
             splits: vec![SplitRow { source: Some(7), target: 8, start: "<i>split".into() }],
         };
 
-        let vitals = Vitals {
-            version: "<i>version".into(),
-            memory_bytes: Some(3 << 20),
-            problems: vec![paxos::Problem::warning("name", "<i>cause", "<i>remedy")],
-            ..Vitals::default()
-        };
+        let vitals = Vitals::default();
         let report = Report { overview, vitals: [(1, vitals)].into(), ..Report::default() };
 
         let page = render(&Report { verdict: report.judge(), ..report }, true);
@@ -355,8 +301,6 @@ mod tests {
             "<b>Down:</b> 1 of 1 shards cannot serve (no quorum).",
             "Reachable hosts: 1 of 2. Serving shards: 0 of 1.",
             "<strong>&lt;i&gt;skewed</strong>",
-            "<td>&lt;i&gt;cause</td>",
-            "3.0 MiB",
             "<strong>no</strong>",
             "<td>yes, draining</td>",
             "1, <strong>2 (down)</strong>, <strong>3 (down)</strong>, <strong>only 3 of 5<",

@@ -69,7 +69,7 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
     hosts.truncate(1);
     let mut is_counted = || retry(&mut client, "INFO").contains("shards_under_replicated:16");
     wait_for("the count of shards", || is_counted().then_some(()));
-    wait_for("the verdict", || get(base + 11, "/").contains("<b>Down:</b>").then_some(()));
+    wait_for("the verdict", || get(base + 11, "/details").contains("<b>Down:</b>").then_some(()));
     check(&mut client, "MULTI => OK\nSET a 1 => QUEUED\nSET b 1 => QUEUED");
     let reply = client.say("EXEC").unwrap();
     assert!(["UNKNOWN", "BUSY"].contains(&reply.error_word()), "{reply:?}");

@@ -18,7 +18,7 @@ fn wait_for_info(client: &mut Client, text: &str) {
 }
 
 fn wait_for_page(base: u16, text: &str) {
-    wait_for(text, || get(base + 11, "/").contains(text).then_some(()));
+    wait_for(text, || get(base + 11, "/details").contains(text).then_some(()));
 }
 
 #[test]

@@ -58,7 +58,7 @@ async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
     let url = format!("http://{}/", listener.local_addr().expect("a bound socket"));
     tokio::spawn(status::serve(listener, hosted.clone()));
 
-    let dom = load(&url).await;
+    let dom = load(&format!("{url}details")).await;
     for expected in [
         "<title>shard-store: host 1</title>",
         r#"<meta http-equiv="refresh""#,

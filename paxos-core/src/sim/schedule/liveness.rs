@@ -213,6 +213,10 @@ impl Cluster {
     /// committed any of them.
     fn has_lost_only_copy(&self, places: VoterSet) -> bool {
         let [voter] = self.check.newest().voters() else { return false };
+        let needed = self.check.needed();
+        if !needed.iter().all(|known| matches!(known.voters(), [only] if only.id == voter.id)) {
+            return false;
+        }
         let Some(own) = self.status(voter.id).filter(|status| status.repairing.is_some()) else {
             return false;
         };

@@ -4,11 +4,12 @@ use paxos_core::ids::GroupId;
 use tokio::time::timeout;
 
 use super::{Done, MEMBERS_MAX, PATIENCE, becomes_ready, linger};
-use crate::operations::admin::{Answer, ChangeRequest, DecommissionStep, Request};
+use crate::operations::admin::{Answer, ChangeRequest, ClusterState, DecommissionStep, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::app::MAIN;
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, Node, Role};
+use crate::sim::cluster::outcome::Check;
 use crate::sim::cluster::plan::GROUPS_MAX;
 use crate::sim::cluster::site::Site;
 
@@ -123,7 +124,22 @@ pub(super) async fn replace(site: &Site, rng: &mut Rng) -> Done {
 }
 
 pub(super) async fn transfer(site: &Site, rng: &mut Rng) -> Done {
-    Some(site.ask(site.contact(rng), Request::Transfer { to: None }).await.is_ok())
+    let node = site.contact(rng);
+    let is_done = site.ask(node, Request::Transfer { to: None }).await.is_ok();
+    survey(site, node).await;
+    Some(is_done)
+}
+
+/// Checks that a survey agrees with itself, whatever the faults.
+async fn survey(site: &Site, node: &Node) {
+    let Ok(Answer::Cluster(report)) = site.ask(node, Request::Survey).await else { return };
+    let is_whole = report.leader.is_some()
+        && report.tolerates.is_some()
+        && report.members.iter().all(|member| member.silence.is_none() && member.is_ready());
+    if report.state == ClusterState::Healthy && !is_whole {
+        let detail = format!("{report:?}");
+        site.check(Err(Check::Remedies.broken("a survey hides a fault", detail)));
+    }
 }
 
 pub(super) async fn drain(site: &Site, rng: &mut Rng) -> Done {

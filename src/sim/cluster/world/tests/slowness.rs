@@ -9,7 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use super::SECOND;
 use super::nodes::{add_machines, settings};
-use crate::sim::cluster::world::{Machine, Process, Speeds, World, WorldOptions};
+use crate::operations::admin::{Answer, ClusterState, Request};
+use crate::service::RemoteAdmin;
+use crate::sim::cluster::world::{FrozenClock, Machine, Process, Speeds, World, WorldOptions};
 use crate::{
     App, AppNode, ClientError, Context, GroupId, Kinds, Leadership, Problem, Rejection, Settings,
 };
@@ -318,6 +320,33 @@ fn many_groups_share_a_narrow_link() {
     let capacity = 10 * 3 * 1_250_000 * 3 / 8 / BYTES;
     let acknowledged = outcomes.iter().filter(|is_ok| **is_ok).count();
     assert!(acknowledged >= capacity * 7 / 10, "{acknowledged} of {}", outcomes.len());
+}
+
+#[test]
+fn operator_on_another_machine_gets_a_survey_in_two_seconds_beside_frozen_members() {
+    let cluster = Cluster::ready(FAST);
+    let address = format!("{}:7000", cluster.machines[0].address());
+    let survey = || {
+        let began = cluster.world.now();
+        let answer = cluster.run(async {
+            let admin = RemoteAdmin::new(settings()).await.unwrap();
+            admin.send(&address, &Request::Survey).await.unwrap().next().await.unwrap()
+        });
+        assert!(cluster.world.now() < began + 2 * SECOND);
+
+        let Some(Answer::Cluster(report)) = answer else { panic!("{answer:?}") };
+        (report.state, report.tolerates, report.members.len())
+    };
+    cluster.world.run_for(SECOND).unwrap();
+    assert_eq!(survey(), (ClusterState::Healthy, Some(1), 3));
+
+    cluster.members[2].process.freeze(FrozenClock::Running);
+    cluster.world.run_for(3 * SECOND).unwrap();
+    assert_eq!(survey(), (ClusterState::Degraded, Some(0), 3));
+
+    cluster.members[1].process.freeze(FrozenClock::Running);
+    cluster.world.run_for(3 * SECOND).unwrap();
+    assert_eq!(survey(), (ClusterState::Unavailable, None, 3));
 }
 
 #[test]

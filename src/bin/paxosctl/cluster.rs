@@ -1,0 +1,218 @@
+//! `status` and `health` for the whole cluster, from one node's survey.
+
+use std::path::Path;
+use std::time::Duration;
+
+use paxos::admin::{
+    Answer, ClusterReport, ClusterState, NodeReport, Request, StatusReport, SurveyedMember,
+};
+use paxos::core::port::DiskSpace;
+use paxos::storage::report::Table;
+use serde_json::json;
+
+use crate::args::ManyNodes;
+use crate::ask::{self, RequestError};
+use crate::outcome::{Failure, print_line};
+use crate::status::{disconnected_alarm, format_duration, node_notes, version_notes};
+use crate::{health, nodes};
+
+/// Only these releases answer without a report.
+const EARLIER_RELEASE: &str = "0.1.4 or earlier";
+
+pub(crate) fn is_implied(target: &ManyNodes) -> bool {
+    target.nodes.is_empty() && target.group.is_none()
+}
+
+pub(crate) fn survey(node: &Path, timeout: Duration) -> Result<ClusterReport, RequestError> {
+    let Answer::Cluster(report) = ask::one(node, Request::Survey, timeout)? else {
+        return Err(ask::unexpected(node));
+    };
+    if report.members.is_empty() { Err(RequestError::Waiting(report.summary)) } else { Ok(*report) }
+}
+
+/// Returns the survey of the first node that can make one.
+fn survey_through_any(target: &ManyNodes) -> Result<ClusterReport, Failure> {
+    let mut failures = Vec::new();
+    for node in nodes::sockets(target)? {
+        match survey(&node, target.timeout) {
+            Ok(report) => return Ok(report),
+            failure => failures.push(failure),
+        }
+    }
+    Err(ask::combine_errors(failures))
+}
+
+pub(crate) fn status(target: &ManyNodes) -> Result<(), Failure> {
+    let report = survey_through_any(target)?;
+    if target.json {
+        print_line(json!(report));
+    } else {
+        print_status(&report);
+    }
+
+    match report.members.iter().filter(|member| member.silence.is_some()).count() {
+        0 => Ok(()),
+        count => Err(Failure::Failed(format!(
+            "{count} of {} members did not answer",
+            report.members.len()
+        ))),
+    }
+}
+
+pub(crate) fn health(target: &ManyNodes) -> Result<(), Failure> {
+    let report = survey_through_any(target)?;
+    if target.json {
+        print_line(json!(report));
+    } else {
+        print_line(verdict(&report));
+        report.members.iter().for_each(print_health);
+    }
+
+    let is_ready = report.members.iter().all(SurveyedMember::is_ready);
+    if is_ready && report.state != ClusterState::Unavailable {
+        Ok(())
+    } else {
+        Err(Failure::Failed(report.summary))
+    }
+}
+
+fn print_health(member: &SurveyedMember) {
+    let SurveyedMember { id, address, .. } = member;
+    match (&member.report, &member.silence) {
+        (Some(report), _) => health::print_report(address, &report.health),
+        (None, Some(reason)) => {
+            print_line(format_args!("no answer: {id} at {address}\n  {reason}"));
+        }
+        (None, None) => {
+            let verdict = if member.is_connected { "connected" } else { "not connected" };
+            print_line(format_args!("{verdict}: {id} at {address}"));
+            print_line(format_args!(
+                "  it runs release {EARLIER_RELEASE}, which shows its health only on its own machine"
+            ));
+        }
+    }
+}
+
+fn verdict(report: &ClusterReport) -> String {
+    let state = match report.state {
+        ClusterState::Healthy => "healthy",
+        ClusterState::Unavailable => "unavailable",
+        ClusterState::Degraded | ClusterState::Waiting | _ => "degraded",
+    };
+    let tolerance = match report.tolerates {
+        None => String::new(),
+        Some(0) => "; it survives no further failure".to_owned(),
+        Some(1) => "; it survives 1 failure".to_owned(),
+        Some(count) => format!("; it survives {count} failures"),
+    };
+    format!("{state}: {}{tolerance}", report.summary)
+}
+
+pub(crate) fn print_status(report: &ClusterReport) {
+    let mut table = Table::new(&[
+        "replica",
+        "role",
+        "address",
+        "version",
+        "level",
+        "behind",
+        "round trip",
+        "disk",
+        "memory",
+        "up",
+        "problems",
+    ]);
+    for member in &report.members {
+        table.row(row(member, report).map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+    }
+
+    print_line(table);
+    print_line(verdict(report));
+    notes(report).into_iter().for_each(print_line);
+}
+
+fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 11] {
+    let report = member.report.as_deref();
+    let role = match report {
+        _ if member.silence.is_some() => "no answer".to_owned(),
+        Some(report) if report.status.stopped.is_some() => "stopped".to_owned(),
+        Some(report) => report.status.role.to_string(),
+        None if cluster.leader == Some(member.id) => "leader".to_owned(),
+        None if member.is_voter => "follower".to_owned(),
+        None => "observer".to_owned(),
+    };
+    let problems = report.map(|report| {
+        let names: Vec<_> = report.health.problems.iter().map(|problem| &*problem.name).collect();
+        if names.is_empty() { "none".to_owned() } else { names.join(",") }
+    });
+
+    [
+        Some(member.id.number().to_string()),
+        Some(role),
+        Some(member.address.clone()),
+        version(member).map(str::to_owned),
+        member.known.map(|known| known.machine.to_string()),
+        member.behind.map(|slots| slots.to_string()),
+        member.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100)),
+        report.map(disk),
+        report.and_then(|report| report.memory_bytes).map(format_bytes),
+        report.map(|report| format_duration(report.status.uptime)),
+        problems,
+    ]
+}
+
+fn version(member: &SurveyedMember) -> Option<&str> {
+    let release = member.report.as_ref().map(|report| &*report.status.release);
+    release.or(member.is_earlier_release.then_some(EARLIER_RELEASE))
+}
+
+fn disk(report: &NodeReport) -> String {
+    let free = report.disk_free_bytes.map(|bytes| format!("{} free", format_bytes(bytes)));
+    match (report.status.room, report.status.slow_write) {
+        (DiskSpace::Full, _) => "full".to_owned(),
+        (DiskSpace::Ample, Some(_)) => format!("slow, {}", free.as_deref().unwrap_or("not full")),
+        (DiskSpace::Ample, None) => free.unwrap_or_else(|| "ok".to_owned()),
+    }
+}
+
+fn format_bytes(bytes: u64) -> String {
+    match bytes >> 20 {
+        mebibytes @ ..10_240 => format!("{mebibytes} MiB"),
+        mebibytes => format!("{} GiB", mebibytes >> 10),
+    }
+}
+
+/// Returns the notes and alarms that follow the table.
+fn notes(report: &ClusterReport) -> Vec<String> {
+    let answered = || report.members.iter().filter_map(|member| member.report.as_deref());
+    let statuses: Vec<&StatusReport> = answered().map(|node| &node.status).collect();
+    let level = statuses.iter().map(|status| status.level.machine).max().unwrap_or_default();
+    let versions = report.members.iter().filter_map(|member| Some((member.id, version(member)?)));
+
+    let mut notes = Vec::new();
+    notes.extend(report.cluster.map(|cluster| format!("cluster {cluster}, at level {level}")));
+    notes.extend(version_notes(versions));
+    notes.extend(report.leader.map(|leader| format!("{leader} leads")));
+
+    let known = report.members.iter().map(|member| member.known.map(|known| known.machine)).min();
+    if let Some(known) = known.flatten().filter(|known| *known > level) {
+        notes.push(format!(
+            "every member supports level {known}, but the log is at level {level}: \
+             run paxosctl raise --level {known} DIR"
+        ));
+    }
+
+    for member in &report.members {
+        match &member.silence {
+            Some(reason) => notes.push(format!("! {} does not answer: {reason}", member.id)),
+            None => notes.extend(disconnected_alarm(member.id, &statuses)),
+        }
+    }
+    notes.extend(statuses.iter().flat_map(|status| node_notes(status, None)));
+    if answered().any(|node| !node.health.problems.is_empty()) {
+        notes.push(
+            "paxosctl health --cluster gives the causes and remedies of the problems".to_owned(),
+        );
+    }
+    notes
+}

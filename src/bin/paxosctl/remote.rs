@@ -1,0 +1,108 @@
+//! Reaches nodes on other machines, with the peers and credentials that the environment gives a node.
+
+use std::sync::{OnceLock, mpsc};
+use std::time::{Duration, Instant};
+
+use paxos::Settings;
+use paxos::admin::{Answer, Request};
+use paxos::service::{OperationError, RemoteAdmin};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::ask::{self, RequestError, Sender};
+use crate::outcome::Failure;
+
+/// How long the other peers get to answer after one has that knows no leader.
+const LEADERLESS_GRACE: Duration = Duration::from_millis(300);
+
+struct Client {
+    admin: RemoteAdmin,
+    runtime: Runtime,
+}
+
+fn connect() -> Result<Client, String> {
+    let settings = Settings::from_env().map_err(|error| error.to_string())?;
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.map_err(|error| format!("cannot start a thread: {error}"))?;
+
+    let admin = runtime.block_on(RemoteAdmin::new(settings));
+    let admin = admin.map_err(|error| format!("an address needs a node's credentials: {error}"))?;
+    Ok(Client { admin, runtime })
+}
+
+/// Sends `request` and forwards each answer, until the last one or until either end closes.
+pub(crate) fn exchange(
+    address: &str,
+    request: &Request,
+    sender: &Sender,
+) -> Result<(), RequestError> {
+    static CLIENT: OnceLock<Result<Client, String>> = OnceLock::new();
+    let client = CLIENT.get_or_init(connect).as_ref();
+    let Client { admin, runtime } =
+        client.map_err(|reason| RequestError::Refused(reason.clone()))?;
+
+    runtime.block_on(async {
+        let mut answers =
+            admin.send(address, request).await.map_err(|error| failure(address, &error))?;
+        let broke =
+            |error| RequestError::NoAnswer(format!("the connection to {address} broke: {error}"));
+        while let Some(answer) = answers.next().await.map_err(broke)? {
+            if ask::forward(Ok(answer), request, sender).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn failure(address: &str, error: &OperationError) -> RequestError {
+    let text = format!("{address}: {error}");
+    let is_about_credentials =
+        ["secret", "certificate"].iter().any(|word| error.to_string().contains(word));
+    if matches!(error, OperationError::Refused(_)) || is_about_credentials {
+        RequestError::Refused(text)
+    } else {
+        RequestError::NoAnswer(text)
+    }
+}
+
+/// Returns the address of the first peer that answers, preferring one that knows a leader.
+pub(crate) fn any_peer(timeout: Duration) -> Result<String, Failure> {
+    let peers = Settings::from_env().map_err(|error| Failure::Usage(error.to_string()))?.peers;
+    if peers.is_empty() {
+        return Err(Failure::Usage(crate::nodes::NONE_GIVEN.to_owned()));
+    }
+
+    let (sender, outcomes) = mpsc::channel();
+    for peer in peers {
+        let sender = sender.clone();
+        std::thread::spawn(move || {
+            let answer = ask::one(peer.as_ref(), Request::Status, timeout);
+            // Another peer may have been chosen already.
+            let _sent = sender.send((peer, answer));
+        });
+    }
+    drop(sender);
+
+    let mut deadline = Instant::now() + timeout * 2;
+    let mut leaderless = None;
+    let mut failures = Vec::new();
+    while let Ok((peer, answer)) =
+        outcomes.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+    {
+        match answer {
+            Ok(Answer::Status(status)) if status.leader.is_some() => return Ok(peer),
+            Ok(_) => {
+                deadline = deadline.min(Instant::now() + LEADERLESS_GRACE);
+                leaderless.get_or_insert(peer);
+            }
+            Err(_) => failures.push(answer),
+        }
+    }
+    leaderless.ok_or_else(|| ask::combine_errors(failures))
+}
+
+/// Returns the addresses of all members, according to any peer.
+pub(crate) fn all_members(timeout: Duration) -> Result<Vec<String>, Failure> {
+    let members = crate::removed::members(any_peer(timeout)?.as_ref(), timeout)?;
+    Ok(members.into_iter().filter_map(|member| member.addresses.into_iter().next()).collect())
+}

@@ -1,0 +1,167 @@
+//! The answer to a survey, in which one node reports on all members.
+
+use core::time::Duration;
+
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+use crate::operations::admin::health::HealthReport;
+use crate::operations::admin::plain;
+use crate::operations::admin::report::{LevelReport, StatusReport};
+
+/// The whole cluster, as one node has found it.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterReport {
+    /// The cluster, once the reporting node is a member.
+    #[serde(with = "plain")]
+    pub cluster: Option<ClusterId>,
+    /// The reporting node, once it is a member.
+    #[serde(with = "plain")]
+    pub replica: Option<ReplicaId>,
+    /// Whether the cluster serves.
+    pub state: ClusterState,
+    /// The reason for that state.
+    pub summary: String,
+    /// The leader of group 0.
+    #[serde(with = "plain")]
+    pub leader: Option<ReplicaId>,
+    /// How many more members may fail, whichever they are, while every group keeps its quorum.
+    /// `None` if a quorum is lost already.
+    pub tolerates: Option<usize>,
+    /// The members, in the order of their ids.
+    pub members: Vec<SurveyedMember>,
+    /// The number of groups beside group 0.
+    pub groups: usize,
+    /// The first of the groups that need attention, the worst first.
+    pub troubled_groups: Vec<TroubledGroup>,
+    /// The scheduled backups, if there is a schedule.
+    pub backups: Option<BackupAge>,
+    /// The last ten minutes, oldest first.
+    pub history: Vec<Activity>,
+}
+
+/// Whether a cluster serves.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClusterState {
+    /// All members are ready. They may have warnings.
+    Healthy,
+    /// Some group has no leader or no quorum.
+    Unavailable,
+    /// The reporting node is not a member yet.
+    Waiting,
+    /// The cluster serves, but a member or a replica is missing.
+    #[serde(other)]
+    Degraded,
+}
+
+/// One member of a surveyed cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SurveyedMember {
+    /// Its id.
+    #[serde(with = "plain")]
+    pub id: ReplicaId,
+    /// Its address for peers.
+    pub address: String,
+    /// Whether it votes in group 0.
+    pub is_voter: bool,
+    /// Whether it is the reporting node, or exchanges heartbeats with that.
+    pub is_connected: bool,
+    /// Whether it answered, but runs a release that has no [`NodeReport`].
+    pub is_earlier_release: bool,
+    /// The reason why it did not answer.
+    pub silence: Option<String>,
+    /// The time that its answer took to begin, in microseconds.
+    pub round_trip_us: Option<u64>,
+    /// The slots of group 0 that are committed elsewhere and not applied there. Without a report,
+    /// it is based on the member's last heartbeat.
+    pub behind: Option<u64>,
+    /// The highest level that its release supports.
+    pub known: Option<LevelReport>,
+    /// Its own report.
+    pub report: Option<Box<NodeReport>>,
+}
+
+impl SurveyedMember {
+    /// Returns whether it serves. A member that has sent no report is judged by its heartbeats.
+    pub fn is_ready(&self) -> bool {
+        match &self.report {
+            Some(report) => report.health.ready,
+            None => self.is_earlier_release && self.is_connected,
+        }
+    }
+}
+
+/// What a member says about itself in a survey.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// Its status in group 0.
+    pub status: StatusReport,
+    /// Its health, in all groups.
+    pub health: HealthReport,
+    /// The free space on the volume of its directory.
+    pub disk_free_bytes: Option<u64>,
+    /// The resident memory of its process.
+    pub memory_bytes: Option<u64>,
+    /// The number of groups beside group 0 that it has a replica of.
+    pub replicas: usize,
+    /// The number of those that it leads.
+    pub leads: usize,
+}
+
+/// A group that needs attention.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TroubledGroup {
+    /// The group.
+    #[serde(with = "plain")]
+    pub group: GroupId,
+    /// The kind that it was created with.
+    pub kind: String,
+    /// The hosts of its voters.
+    #[serde(with = "plain")]
+    pub voters: Vec<ReplicaId>,
+    /// Whether it serves no requests.
+    pub is_unavailable: bool,
+    /// The name of its worst [problem](crate::Problem::name).
+    pub problem: String,
+}
+
+/// The state of the scheduled backups.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct BackupAge {
+    /// The time between two backups.
+    #[serde(rename = "interval_ms", with = "plain")]
+    pub interval: Duration,
+    /// The age of the newest one, if there is one.
+    #[serde(rename = "age_ms", with = "plain")]
+    pub age: Option<Duration>,
+}
+
+/// What happened in one [period](Activity::PERIOD).
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Activity {
+    /// The commands that leaders proposed.
+    pub proposed: u64,
+    /// The commands that were applied, at the member that applied the most.
+    pub applied: u64,
+    /// The reads.
+    pub reads: u64,
+    /// The batches that leaders committed.
+    pub commits: u64,
+    /// The total time from proposing those until they were committed, in microseconds.
+    pub commit_us: u64,
+    /// The elections that were won.
+    pub elections: u64,
+}
+
+impl Activity {
+    /// The time that each entry of a history covers.
+    pub const PERIOD: Duration = Duration::from_secs(5);
+}

@@ -37,6 +37,8 @@
 pub mod app;
 #[cfg(feature = "service")]
 pub mod bench;
+#[cfg(feature = "service")]
+pub mod dump;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -25,43 +25,19 @@ mod port;
 mod queue;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
-use paxos::{AppNode, ClientError};
-use tokio::time::sleep;
-
-use crate::queue::{Command, Queue};
-
-const REQUEUE_INTERVAL: Duration = Duration::from_secs(1);
+use crate::queue::Queue;
 
 fn main() -> ExitCode {
     paxos::process::run(async |process| {
         let listener = port::listen(process).await?;
         let node = paxos::open(process.settings(), Queue::default()).await?;
-        let handle = node.clone();
-        node.while_leading(move |_| requeue_periodically(handle.clone()));
 
         let stopping = process.stopping();
         let server = axum::serve(listener, http::router(node.clone(), stopping.clone()));
         process.spawn(server.with_graceful_shutdown(stopping.begun()).into_future());
         Ok(node.host())
     })
-}
-
-/// Runs on the leader. `apply` has no timers, so a command must prompt it to look at the time.
-async fn requeue_periodically(node: AppNode<Queue>) {
-    loop {
-        sleep(REQUEUE_INTERVAL).await;
-        if let Err(error) = requeue(&node).await {
-            tracing::warn!(%error, "cannot requeue expired claims; retrying");
-        }
-    }
-}
-
-async fn requeue(node: &AppNode<Queue>) -> Result<(), ClientError> {
-    // Waiting first keeps an idle queue from writing to the log.
-    node.wait_until(|queue| (queue.counts().claimed > 0).then_some(())).await?;
-    node.execute(Command::RequeueExpired).await.map(drop)
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
-//! The HTTP port: its address and certificates, and the adapter for axum.
+//! The HTTP port: its address and certificates.
 
+use std::env;
 use std::error::Error;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::{env, io};
 
 use paxos::process::tls::{Pem, Tls, TlsOptions};
-use paxos::process::{Connection, Listener, Process};
+use paxos::process::{Listener, Process};
 
 /// The default of `QUEUE_HTTP`. It is on loopback because clients need no credentials by default.
 const HTTP_DEFAULT: &str = "127.0.0.1:8080";
@@ -14,14 +13,14 @@ const HTTP_DEFAULT: &str = "127.0.0.1:8080";
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\n\
     connection: close\r\n\r\nmax number of clients reached\n";
 
-pub(crate) async fn listen(process: &mut Process) -> Result<HttpListener, Box<dyn Error>> {
+pub(crate) async fn listen(process: &mut Process) -> Result<Listener, Box<dyn Error>> {
     let address = env::var_os("QUEUE_HTTP").unwrap_or_else(|| HTTP_DEFAULT.into());
     let listener = process.listen("clients", &address.to_string_lossy(), tls()?).await;
     let listener =
         listener.map_err(|error| format!("{error}; set QUEUE_HTTP to a free HOST:PORT"))?;
 
     tracing::info!("serving HTTP on {}", listener.local_addr()?);
-    Ok(HttpListener(listener.refuse_with(REFUSAL)))
+    Ok(listener.refuse_with(REFUSAL))
 }
 
 fn tls() -> Result<Option<Arc<Tls>>, Box<dyn Error>> {
@@ -34,20 +33,5 @@ fn tls() -> Result<Option<Arc<Tls>>, Box<dyn Error>> {
             Ok(Some(Tls::load(options)?))
         }
         _ => Err("TLS needs both QUEUE_TLS_CERT_FILE and QUEUE_TLS_KEY_FILE".into()),
-    }
-}
-
-pub(crate) struct HttpListener(Listener);
-
-impl axum::serve::Listener for HttpListener {
-    type Io = Connection;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        self.0.accept().await
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
     }
 }

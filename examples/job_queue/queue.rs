@@ -76,6 +76,12 @@ impl App for Queue {
         }
     }
 
+    // The leader proposes this command when its time has come.
+    fn next_timer(&self) -> Option<(SystemTime, Command)> {
+        let earliest = self.claimed.values().map(|claim| claim.expires).min()?;
+        Some((earliest, Command::RequeueExpired))
+    }
+
     // A node that is low on memory or disk space refuses these, and workers can still empty the queue.
     fn adds_data(command: &Command) -> bool {
         matches!(command, Command::Submit { .. })
@@ -173,15 +179,15 @@ mod tests {
     }
 
     /// Each seed runs whole nodes through crashes, partitions and snapshots. It fails if `apply` is
-    /// not deterministic, a snapshot loses part of the state, or a read is stale.
+    /// not deterministic, a snapshot loses part of the state, or a read is stale. Claims expire on
+    /// simulated time.
     #[test]
     fn replicas_agree_under_simulated_faults() -> Result<(), Box<paxos::sim::Failure>> {
         let simulation = Simulation::for_app(Queue::default, |rng| {
-            Question::Command(match rng.below(6) {
+            Question::Command(match rng.below(5) {
                 0 | 1 => submit(),
-                2 => Command::Claim { seconds: *rng.pick(&[1, 5]) },
+                2 => Command::Claim { seconds: *rng.pick(&[0, 1, 5]) },
                 3 => Command::Complete { id: rng.between(1, 8), attempt: rng.between(1, 2) },
-                4 => Command::RequeueExpired,
                 _ => return Question::Query(Read::new(Queue::counts)),
             })
         });

@@ -370,6 +370,12 @@ impl Replica {
         }
     }
 
+    /// Returns the slot that [`Replica::propose`] would use now, if this replica leads and has room.
+    pub fn next_slot(&self) -> Option<Slot> {
+        let Proposer::Leading(leadership) = &self.proposer else { return None };
+        leadership.peek_next(&self.history, self.learner.committed())
+    }
+
     /// Returns the highest clock of any batch that this replica knows. Its next batch gets at least
     /// this.
     pub fn log_clock(&self) -> LogClock {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use paxos_core::ids::Slot;
+use paxos_core::ids::{LogClock, Slot};
 
 /// The position and time of a command in the log. Every replica sees the same values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -46,4 +46,10 @@ impl Context {
     pub fn level(&self) -> u32 {
         self.level
     }
+}
+
+/// Returns the first log time that is not before `time`.
+pub(crate) fn due_clock(time: SystemTime) -> LogClock {
+    let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+    LogClock::from_millis(u64::try_from(nanos.div_ceil(1_000_000)).unwrap_or(u64::MAX))
 }

@@ -15,7 +15,7 @@ use crate::types::codec::cbor::{self, item::Item, loss};
 const MAGIC: [u8; 8] = *b"PAXOSAPP";
 const VERSION: u16 = 1;
 /// Magic, version and clock.
-const HEADER_LEN: usize = 18;
+pub(crate) const HEADER_LEN: usize = 18;
 /// The first bytes of an array and a map whose length takes eight bytes. Earlier releases of this
 /// library read that form but never write it, so it marks an image as protected against dropped
 /// fields.
@@ -73,6 +73,12 @@ pub(crate) fn decode<A: App>(image: &[u8], drop_fields: &[String]) -> io::Result
 pub(crate) fn clock(start: &[u8]) -> Option<LogClock> {
     let millis = start.get(..HEADER_LEN)?.strip_prefix(&MAGIC)?.last_chunk()?;
     Some(LogClock::from_millis(u64::from_le_bytes(*millis)))
+}
+
+/// Returns the CBOR in an image, if that is an app's and of this version.
+pub(crate) fn state(image: &[u8]) -> Option<&[u8]> {
+    image.strip_prefix(&MAGIC)?.strip_prefix(&VERSION.to_le_bytes())?;
+    image.get(HEADER_LEN..)
 }
 
 /// Restores a state of any type. It may lack only the data of the `allowed` fields.

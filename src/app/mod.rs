@@ -12,9 +12,12 @@ pub(crate) mod record;
 mod replicated;
 mod reply;
 
+use std::time::SystemTime;
+
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::context::Context;
+pub(crate) use self::context::due_clock;
 pub use self::read::{Answer, Query, Read};
 pub(crate) use self::read::{QueryHandler, query_through, read_with};
 pub use self::replicated::Replicated;
@@ -99,6 +102,9 @@ use crate::types::machine::StateDigest;
 ///
 /// Implement `TableApp` (feature `tables`) instead when that pause or memory is too much, and
 /// [`crate::StateMachine`] for a database of your own, or when applying needs `async` or whole batches.
+#[diagnostic::on_unimplemented(
+    note = "if `{Self}` is a `TableApp`, name it as `Tables<{Self}>`, and start it with `open_tables`"
+)]
 pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A request that changes the state.
     type Command: Serialize + DeserializeOwned + Send + 'static;
@@ -117,6 +123,19 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Report an invalid command in the reply. A panic stops the node, and every other replica
     /// when it reaches the same command.
     fn apply(&mut self, cx: &Context, command: Self::Command) -> Self::Reply;
+
+    /// Returns the time at which this state next wants a command, and that command. Use it for
+    /// whatever expires. It runs after every batch, so it should be cheap and deterministic.
+    ///
+    /// Once the log's time has come, the leader proposes the command, which then is like any other.
+    /// It is applied to exactly the state that named it, with [`Context::now`] at or after that time.
+    /// So it takes effect once, and never after another command has cancelled or postponed it.
+    ///
+    /// The command must clear its timer. If the same time and command are returned again, they are
+    /// repeated after pauses that double up to 30 s, and health warns of `timer_stuck`.
+    fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
+        None
+    }
 
     /// Returns whether a command can make the state larger. While a node is low on memory or disk
     /// space, it rejects such commands with [`crate::Rejection::StorageFull`], so that it can still

@@ -10,9 +10,12 @@ use tokio::sync::oneshot;
 use super::reply::ByteString;
 use crate::low_level::node::client::Client;
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
-use crate::types::error::{ClientError, Rejection};
+use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::Consistency;
+
+/// Begins the reason why a node has not decoded a query.
+const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.
@@ -112,6 +115,14 @@ impl Answer {
     }
 
     pub(crate) fn into_value<T: DeserializeOwned>(self) -> Result<T, ClientError> {
+        // A node of an earlier release sends only serde's message.
+        if let Err(why) = &self.encoded
+            && let Some(what) =
+                why.strip_prefix(UNREAD_QUERY).or(why.contains("unknown variant").then_some(why))
+        {
+            let incompatibility = Incompatibility { what: what.to_owned(), members: Vec::new() };
+            return Err(ClientError::Rejected(Rejection::Unsupported(Box::new(incompatibility))));
+        }
         self.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
     }
 
@@ -150,7 +161,9 @@ impl<A> QueryHandler<A> {
     /// Decodes all later remote queries as `Q`.
     pub(crate) fn set<Q: Query<A>>(&self) {
         let handler: Handler<A> = |state, query| {
-            cbor::encode(&cbor::decode::<Q>(query, DEFAULT_NESTING_MAX)?.answer(state))
+            let query = cbor::decode::<Q>(query, DEFAULT_NESTING_MAX);
+            let query = query.map_err(|error| CodecError(format!("{UNREAD_QUERY}{error}")))?;
+            cbor::encode(&query.answer(state))
         };
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
     }

@@ -18,7 +18,7 @@ use paxos_core::ids::{LogClock, Slot};
 
 use super::inspect::cpu_time;
 use super::record::LiveState;
-use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
+use super::{Answer, App, Context, QueryHandler, Read, Reply, due_clock, image};
 use crate::base::audit::{Pauses, StateAccess, Subject};
 use crate::runtime::worker::thread::on_thread;
 use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
@@ -136,6 +136,11 @@ impl<A: App> StateMachine for Replicated<A> {
 
     async fn query(&self, read: Read<A>) -> Answer {
         read.answer(&self.state(), &self.queries)
+    }
+
+    fn next_timer(&self) -> Option<(LogClock, A::Command)> {
+        let (due, command) = self.state().next_timer()?;
+        Some((due_clock(due), command))
     }
 
     fn level(&self) -> u32 {

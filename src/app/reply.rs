@@ -32,6 +32,11 @@ impl<T> Reply<T> {
         Self { value, encoded: OnceLock::new() }
     }
 
+    #[cfg(feature = "tables")]
+    pub(crate) fn value(&self) -> &Result<T, String> {
+        &self.value
+    }
+
     /// Returns the app's reply.
     ///
     /// # Panics

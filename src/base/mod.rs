@@ -5,5 +5,6 @@ pub(crate) mod audit;
 pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod delay;
+pub(crate) mod migration_step;
 pub(crate) mod priority;
 pub(crate) mod problem;

@@ -27,6 +27,7 @@ pub async fn bind(purpose: &str, address: &str) -> Result<TcpListener, ProcessEr
 }
 
 /// Accepts the clients of a [`Port`]. Handshakes run concurrently, and count towards its limit.
+/// With the feature `axum`, `axum::serve` takes it.
 #[derive(Debug)]
 pub struct Listener {
     acceptor: Acceptor,
@@ -75,6 +76,20 @@ impl Listener {
                 (Accepted::Surplus(..), None) => {}
             }
         }
+    }
+}
+
+#[cfg(feature = "axum")]
+impl axum::serve::Listener for Listener {
+    type Io = Connection;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        Self::accept(self).await
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Self::local_addr(self)
     }
 }
 

@@ -31,7 +31,8 @@ use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::snapshot::shrinking::StateSize;
 use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 use crate::types::capacity::Shortage;
-use crate::types::error::{ClientError, ReconfigureError, StopReason, TransferError};
+use crate::types::error::{ClientError, ReconfigureError, Rejection, StopReason, TransferError};
+use crate::types::machine::StateMachine;
 #[cfg(all(unix, feature = "ctl"))]
 use crate::types::metrics::sources::Sources;
 use crate::types::metrics::{Meters, Metrics};
@@ -259,6 +260,20 @@ impl Shared {
             return Some(Shortage::Disk);
         }
         self.meters.memory.is_low().then_some(Shortage::Memory)
+    }
+
+    /// Checks that the log's level allows a command, and that there is room for its data.
+    pub(crate) fn admit<M: StateMachine>(&self, command: &M::Command) -> Result<(), Rejection> {
+        let needed = M::level_of(command);
+        let raised = self.level().machine;
+        if needed > raised {
+            return Err(Rejection::Level { needed, raised });
+        }
+
+        if M::adds_data(command) && self.shortage().is_some() {
+            return Err(Rejection::StorageFull);
+        }
+        Ok(())
     }
 
     /// Returns whether the state has lost an audit and is not repaired yet.

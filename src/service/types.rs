@@ -2,6 +2,8 @@
 
 use core::marker::PhantomData;
 
+use futures::future::BoxFuture;
+
 use crate::app::{self, Answer, App, Read, Replicated};
 use crate::types::machine::StateMachine;
 
@@ -11,6 +13,10 @@ use crate::types::machine::StateMachine;
 pub struct Machine<M>(PhantomData<fn() -> M>);
 
 /// The type of a [`super::Group`]: an [`AppType`], or a [`Machine`]. It is sealed.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an `App`",
+    note = "if `{Self}` is a `TableApp`, name it as `Tables<{Self}>`, as in `AppNode<Tables<{Self}>>`"
+)]
 pub trait GroupType: sealed::Sealed + 'static {
     /// The state machine that the group's replicas run.
     type Machine: StateMachine<Command = Self::Request>;
@@ -26,11 +32,21 @@ pub trait GroupType: sealed::Sealed + 'static {
 
 /// A [`GroupType`] that is read with closures and [queries](app::Query): any [`App`], or the `Tables`
 /// of a `TableApp`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an `App`",
+    note = "if `{Self}` is a `TableApp`, name it as `Tables<{Self}>`, as in `AppNode<Tables<{Self}>>`"
+)]
 pub trait AppType:
     GroupType<Machine: StateMachine<Query = Read<<Self as AppType>::State>, Answer = Answer>>
 {
     /// What a read gets: the [`App`] itself, or a `View` of the tables.
     type State: 'static;
+
+    /// Waits until what was just read from `state` has changed, if the state can tell.
+    #[doc(hidden)]
+    fn changed(_state: &Self::State) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 impl<A: App> AppType for A {

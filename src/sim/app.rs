@@ -30,7 +30,8 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// After every slot and every restored snapshot, each replica's state and replies are compared
     /// by [`app::digest`], so hash maps and hash sets may differ in order. A seed also fails if
     /// the state cannot be saved in a snapshot. The run panics if the state has no digest. The
-    /// cluster is raised to [`App::level`] at a random point.
+    /// cluster is raised to [`App::level`] at a random point. Timers fire on simulated time, of which a
+    /// seed has a few seconds.
     ///
     /// ```
     /// use std::collections::HashSet;

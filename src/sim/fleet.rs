@@ -55,6 +55,8 @@ const GROUPED: u32 = 250;
 const GROUP_MAX: u64 = 3;
 /// Id of the client that checks whether the cluster is available again.
 const PROBE: u64 = 1_000_000;
+/// Id of the client that the history shows for the commands of timers.
+const TIMERS: u64 = PROBE + 1;
 
 /// Maximum attempts to draw a command for a probe, in case the workload only yields queries.
 const DRAWS_MAX: u32 = 1000;
@@ -835,6 +837,11 @@ where
         }
 
         self.check_order()?;
+        for (number, command) in self.common.ledger.take_timers() {
+            self.history.invoke(TIMERS, Question::Command(command), 0);
+            self.numbers.push(Some(number));
+        }
+
         let log = self.log();
         let moments = self.common.ledger.moments();
         self.setting.checks.iter().try_for_each(|check| check(&self.history, &log, &moments))

@@ -196,7 +196,15 @@ impl<M: StateMachine> SimHost<M> {
         let (jobs_sender, jobs) = std_mpsc::channel();
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
-        let codec = Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) };
+        let codec = |is_for_timers| {
+            Arc::new(Numbered {
+                codec: Arc::clone(&common.codec),
+                ledger: Arc::clone(&ledger),
+                is_for_timers,
+            })
+        };
+        let timer_codec = codec(true);
+        let codec = codec(false);
         let mut machine = Watched::new(id, machine, Arc::clone(&ledger), common.disks.clone());
         let Restored { session_state, snapshot_init, store } =
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
@@ -221,7 +229,7 @@ impl<M: StateMachine> SimHost<M> {
         };
 
         let Parts { node, mut driver, mut applier, shared } =
-            assemble(environment, machine, Arc::new(codec), config, common.options.clone())
+            assemble(environment, machine, codec, config, common.options.clone())
                 .expect("the recovered state is valid");
         driver.set_commit_delay(if seed.is_multiple_of(2) { COMMIT_DELAY } else { Duration::ZERO });
 
@@ -230,6 +238,7 @@ impl<M: StateMachine> SimHost<M> {
             applier.sweep_only_while_needed();
         }
 
+        applier.codec = timer_codec;
         applier.observer = Some(Box::new(move |slot, table| ledger.passed(id, slot, table)));
 
         let (tap, items) = apply_queue();

@@ -13,6 +13,7 @@
 //! 4. After each slot, every replica's replies and digest equal the reference's, and all session
 //!    tables are equal.
 //! 5. A client receives the reference's reply.
+//! 6. A timer's command is applied only while the reference has a timer that is due.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +102,8 @@ struct State<M: StateMachine> {
     entries: BTreeMap<u64, Entry>,
     /// The commands that were submitted by themselves. A group of these is a run.
     singles: BTreeSet<u64>,
+    /// The commands that timers have named.
+    timers: BTreeSet<u64>,
     /// The runs in the log that were applied, and those that were skipped as duplicates.
     runs: [u64; 2],
     /// Every session opened so far.
@@ -216,6 +219,13 @@ impl<M: StateMachine> State<M> {
             }
         }
 
+        if numbers.iter().any(|number| self.timers.contains(number))
+            && self.reference.next_timer().is_none_or(|(due, _)| due > batch.clock())
+        {
+            return self
+                .fail(|| format!("{slot} holds the command of a timer that is not due (W1)"));
+        }
+
         let clock = self.moments.last().map_or(batch.clock(), |last| last.clock.max(batch.clock()));
         for number in &numbers {
             self.moments.push(Moment { slot, clock, level: self.level.machine });
@@ -270,6 +280,7 @@ impl<M: StateMachine> Ledger<M> {
             restoring: BTreeMap::new(),
             entries: BTreeMap::new(),
             singles: BTreeSet::new(),
+            timers: BTreeSet::new(),
             runs: [0; 2],
             opened: BTreeSet::new(),
             last: 0,
@@ -353,6 +364,19 @@ impl<M: StateMachine> Ledger<M> {
         let first = state.current;
         state.singles.extend((count == 1).then_some(first));
         first
+    }
+
+    /// Returns the number and the command of each applied timer, once.
+    pub(super) fn take_timers(&self) -> Vec<(u64, M::Command)> {
+        let mut state = self.state();
+        let applied = |number| {
+            let entry = state.entries.get(&number).filter(|entry| entry.slot.is_some())?;
+            let command = state.codec.decode(Encoded::new(&entry.payload).slice(NUMBER_LEN..));
+            Some((number, command.ok()?))
+        };
+        let timers = state.timers.iter().copied().filter_map(applied).collect();
+        state.timers.clear();
+        timers
     }
 
     /// Returns how often runs were applied and repeated, for the coverage report.
@@ -557,15 +581,24 @@ fn encoded<T: serde::Serialize>(reply: &T) -> Vec<u8> {
 pub(super) struct Numbered<M: StateMachine> {
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) ledger: Arc<Ledger<M>>,
+    /// Whether it is the apply task's, which encodes only the commands of timers.
+    pub(super) is_for_timers: bool,
 }
 
 impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
     fn encode(&self, command: &M::Command) -> Result<Bytes, CodecError> {
         let inner = self.codec.encode(command)?;
         let mut state = self.ledger.state();
-        let number = state.current;
-        // The commands of a group are numbered consecutively.
-        state.current += 1;
+        let number = if self.is_for_timers {
+            state.last += 1;
+            let number = state.last;
+            state.timers.insert(number);
+            number
+        } else {
+            // The commands of a group are numbered consecutively.
+            state.current += 1;
+            state.current - 1
+        };
 
         let mut payload = BytesMut::with_capacity(NUMBER_LEN + inner.len());
         payload.put_u64_le(number);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use paxos_core::ids::Slot;
+use paxos_core::ids::{LogClock, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::app::rollout::{self, AnyApp, Image, Logged, Release};
@@ -15,7 +15,7 @@ use super::app::{Replay, UPGRADE, UPGRADE_AND_ROLLBACK, digest, logged_commands}
 use super::cluster::ClusterSimulation;
 use super::witness::explains;
 use super::{Question, Rng, Simulation};
-use crate::app::{Answer, Context, QueryHandler, Read, Reply};
+use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::tables::{TableApp, Transaction, View};
 use crate::types::codec::{Cbor, DEFAULT_NESTING_MAX, cbor};
 use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
@@ -26,7 +26,8 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
     ///
     /// After every slot, the replicas' rows and replies are compared. The tables are in memory, so
     /// this tests the app alone. `with_operator` adds the real files. A seed also fails if a range, in
-    /// a command or in a read, differs from what its key's `Ord` gives.
+    /// a command or in a read, differs from what its key's `Ord` gives. Timers fire on simulated time,
+    /// and a migration takes a step of two rows before each command.
     pub fn for_tables(
         _app: A,
         workload: impl Fn(&mut Rng) -> Question<A::Command, Read<View>> + Send + Sync + 'static,
@@ -52,7 +53,7 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
             let mut tx = Transaction::new::<A>();
             let mut views = vec![tx.copy()];
             for (cx, command) in logged_commands::<TablesInMemory<A>>(history, log, moments) {
-                drop(tx.attempt(|tx| A::apply(tx, &cx, command.clone())));
+                drop(tx.apply_simulated::<A>(&cx, command.clone()));
                 views.push(tx.copy());
             }
             explains(&Replay::new(views), history, log)
@@ -109,7 +110,7 @@ fn release<Old: TableApp, New: TableApp>(release: Release) -> Box<dyn AnyApp> {
 
 impl<A: TableApp> AnyApp for RolledOut<A> {
     fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
-        rollout::execute(command, |command| self.0.attempt(|tx| A::apply(tx, cx, command)))
+        rollout::execute(command, |command| self.0.apply_simulated::<A>(cx, command))
     }
 
     fn accepts(&self, command: &[u8]) -> bool {
@@ -194,7 +195,7 @@ impl<A: TableApp> TablesInMemory<A> {
         let command = command.expect("encoding has checked the command");
 
         self.applied.push(entry);
-        Reply::new(self.tx.attempt(|tx| A::apply(tx, &cx, command)))
+        Reply::new(self.tx.apply_simulated::<A>(&cx, command))
     }
 }
 
@@ -217,6 +218,11 @@ impl<A: TableApp> StateMachine for TablesInMemory<A> {
 
     async fn query(&self, read: Read<View>) -> Answer {
         read.answer(&self.tx, &QueryHandler::new())
+    }
+
+    fn next_timer(&self) -> Option<(LogClock, A::Command)> {
+        let (due, command) = A::next_timer(&self.tx)?;
+        Some((due_clock(due), command))
     }
 
     fn level(&self) -> u32 {

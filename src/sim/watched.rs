@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{LogClock, ReplicaId, Slot};
 
 use crate::low_level::node::machine_checks::implements_restore;
 use crate::runtime::snapshot::mark::Mark;
@@ -135,6 +135,10 @@ impl<M: StateMachine> StateMachine for Watched<M> {
 
     fn level_of(command: &M::Command) -> u32 {
         M::level_of(command)
+    }
+
+    fn next_timer(&self) -> Option<(LogClock, M::Command)> {
+        self.machine.next_timer()
     }
 
     fn raised(&mut self, level: u32) {

@@ -69,7 +69,7 @@ pub(super) struct Audited {
 
 impl Audited {
     pub(super) fn new(program: Option<u64>, schema: &Schema, state: State) -> Self {
-        let tables = schema.tables.iter();
+        let tables = schema.own_tables().iter();
         let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
         Self { program, declared, current, standing: OnceLock::new() }

@@ -10,6 +10,7 @@ use paxos_env::fs;
 use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::database::{Database, End};
+use super::migration;
 use super::rows::Fingerprints;
 use super::schema::{Declared, Schema, unsupported};
 use super::state::State;
@@ -17,9 +18,11 @@ use crate::operations::backup::state_files::{DROPPED_FIELDS, TABLE_NAMES};
 use crate::service::StateDir;
 
 /// The number of rows at the ends of a table that every start reads.
-const SAMPLE_ROWS: u64 = 16;
+pub(super) const SAMPLE_ROWS: u64 = 16;
 /// A check of more rows than this is logged, because it delays the start.
-const SILENT_ROWS_MAX: u64 = 10_000;
+pub(super) const SILENT_ROWS_MAX: u64 = 10_000;
+/// The level of the last start's release, if above 0, and then the names of its migrations.
+const MIGRATION_NAMES: &str = "migration-names";
 
 /// Checks the tables, and records what this release declares.
 pub(super) fn check_at_startup(
@@ -36,6 +39,10 @@ pub(super) fn check_at_startup(
     let names = schema.table_names();
     let earlier: Vec<_> = declared.text.lines().collect();
     check_not_renamed(&earlier, &names, &state)?;
+
+    let migrations = Record::read(dir.join(MIGRATION_NAMES))?;
+    check_levels_are_new(schema, &migrations.text, &migration::begun(schema, &state)?)?;
+    migrations.update(&list_migrations(schema))?;
 
     // Only release 0.1.4 reads the dropped fields, after a rollback.
     dropped.update(&schema.droppable.join("\n"))?;
@@ -66,6 +73,7 @@ pub(super) fn check_rows(schema: &Schema, state: &State, checked: &Fingerprints)
 
 /// Checks a few rows of a copy, whose values have all been read already.
 pub(super) fn check_copy(schema: &Schema, state: &State) -> io::Result<()> {
+    migration::begun(schema, state)?;
     let tables = schema.check_summary(&state.summary)?;
     tables.into_iter().try_for_each(|table| check_table(table, state, SAMPLE_ROWS, SAMPLE_ROWS))
 }
@@ -95,6 +103,29 @@ fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Res
          {added:?}; if it was renamed, restore its name, because the rows do not move; otherwise \
          keep {removed:?} in `TableApp::TABLES`, and drop it in a later release"
     )))
+}
+
+fn list_migrations(schema: &Schema) -> String {
+    let level = (schema.level > 0).then(|| schema.level.to_string());
+    let names = schema.migrations.iter().map(|declared| format!("{:?}", declared.migration.name()));
+    level.into_iter().chain(names).collect::<Vec<_>>().join("\n")
+}
+
+/// Refuses a new migration at a level that the previous release supports, which would ignore its steps.
+fn check_levels_are_new(schema: &Schema, earlier: &str, begun: &[String]) -> io::Result<()> {
+    let earlier_level = earlier.lines().next().and_then(|line| line.parse().ok()).unwrap_or(0);
+    for declared in schema.migrations.iter().filter(|declared| declared.level <= earlier_level) {
+        let name = declared.migration.name();
+        let quoted = format!("{name:?}");
+        if !earlier.lines().any(|line| line == quoted) && !begun.iter().any(|other| other == name) {
+            return Err(unsupported(format!(
+                "this release adds the migration {quoted} at level {}, which the previous release \
+                 supports without it; give it and `TableApp::LEVEL` a level above {earlier_level}",
+                declared.level
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// A file with one name per line. A missing one is empty.

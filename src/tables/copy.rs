@@ -14,11 +14,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::database::End;
-use super::rows::{self, Change, Row};
+use super::rows::{self, Change, ROW, Row};
 use super::saved::SavedRows;
 use super::state::State;
 use crate::service::StateDir;
 
+/// The name of the temporary file, until it is open.
+const SAVED: &str = "tables.saved";
 /// The most keys that one read passes. Commits wait meanwhile.
 const STEP_KEYS_MAX: usize = 4096;
 
@@ -35,7 +37,7 @@ struct Progress {
 
 impl OpenCopy {
     pub(super) fn new(dir: &StateDir, state: State) -> Self {
-        let saved = SavedRows::new(dir);
+        let saved = SavedRows::new(dir.join(SAVED), "keep the rows that changed during a copy");
         Self(Mutex::new(Ok(Progress { dir: dir.clone(), state, position: None, saved })))
     }
 
@@ -66,7 +68,8 @@ impl OpenCopy {
 impl Progress {
     fn follow(&mut self, changes: &[(Bytes, Change)], written: &State) -> io::Result<()> {
         let is_needed = |key: &&Bytes| {
-            self.position.as_ref().is_none_or(|position| *key > position)
+            key[0] == ROW
+                && self.position.as_ref().is_none_or(|position| *key > position)
                 && self.state.change(key).is_none()
         };
         let keys = changes.iter().map(|(key, _)| key).filter(is_needed);

@@ -22,7 +22,7 @@ use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinitio
 
 use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
-use super::rows::{Bounds, Change, Fingerprints, Head, ROW, Row, Summary, Totals};
+use super::rows::{Bounds, Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
 use crate::types::error::panic_message;
 
@@ -31,7 +31,7 @@ type Table<'a> = redb::Table<'a, Slice, Slice>;
 
 const ENTRIES: TableDefinition<Slice, Slice> = TableDefinition::new("entries");
 const UNFINISHED: &str = "tables.new";
-/// The key of the slot, the summary and the fingerprints.
+/// The key of the slot, the summary, the fingerprints and the list of indexes.
 const PROGRESS: Slice = &[ROW - 1];
 /// The first byte of the keys of the parts of long values.
 const PART: u8 = ROW + 1;
@@ -227,7 +227,11 @@ impl Database {
         durability: Durability,
     ) -> io::Result<()> {
         let progress = (slot.number(), summary, &self.fingerprints);
-        let progress = postcard::to_stdvec(&progress).map_err(io::Error::other)?;
+        let mut progress = postcard::to_stdvec(&progress).map_err(io::Error::other)?;
+        // A release without indexes leaves the list out, and thereby marks them as stale.
+        if !summary.indexes.is_empty() {
+            progress = postcard::to_extend(&summary.indexes, progress).map_err(io::Error::other)?;
+        }
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
 
@@ -390,10 +394,14 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn progress(&self) -> io::Result<(Slot, Summary)> {
+        let entry = self.entry(PROGRESS)?;
         let progress =
-            self.entry(PROGRESS)?.and_then(|entry| postcard::from_bytes(entry.0.value()).ok());
-        let (slot, summary) = progress.ok_or_else(|| damaged("the tables have no summary"))?;
-        Ok((Slot::new(slot), summary))
+            entry.as_ref().and_then(|entry| postcard::take_from_bytes(entry.0.value()).ok());
+        let ((slot, summary), rest) =
+            progress.ok_or_else(|| damaged("the tables have no summary"))?;
+
+        let (_, indexes): (Fingerprints, Indexes) = postcard::from_bytes(rest).unwrap_or_default();
+        Ok((Slot::new(slot), Summary { indexes, ..summary }))
     }
 
     fn fingerprints(&self) -> io::Result<Fingerprints> {

@@ -21,7 +21,7 @@ use crate::service::StateDir;
 use crate::types::machine::SnapshotStream;
 
 /// The magic and version 1.
-const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
+pub(super) const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
 /// The two lengths and the hash before each key and value.
 const RECORD_HEAD_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 256 << 10;
@@ -35,7 +35,7 @@ fn put_record(out: &mut Vec<u8>, key: &[u8], row: &Row) {
 }
 
 /// Removes the first record, if all of it is there.
-fn take_record(bytes: &mut BytesMut) -> Option<(Bytes, Row)> {
+pub(super) fn take_record(bytes: &mut BytesMut) -> Option<(Bytes, Row)> {
     let mut head = bytes.get(..RECORD_HEAD_BYTES)?;
     let key_len = head.get_u32_le() as usize;
     let value_len = head.get_u32_le() as usize;
@@ -154,6 +154,6 @@ impl Importer {
     }
 }
 
-fn invalid() -> io::Error {
+pub(super) fn invalid() -> io::Error {
     damaged("the image of the tables is incomplete or invalid")
 }

@@ -1,26 +1,22 @@
 //! [`StoppedTables`]: reads the tables of a stopped node, and tells how far they are behind its log.
 
 use core::fmt;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, Slot};
-use paxos_core::port::{LoadRange, StorageError};
-use paxos_core::value::{CommandKind, Value};
 use paxos_env::fs;
 use paxos_storage::inspect::Inspection;
 
 use super::TableApp;
-use super::checks;
 use super::database::Database;
 use super::schema::Schema;
 use super::state::State;
 use super::view::View;
-use crate::low_level::node::NodeIdentity;
-use crate::operations::backup::state_files::{OWNER, ROOT, TABLES, replica_dir};
-use crate::service::{LOG, REPLICA};
-
-const LOAD_BYTES_MAX: usize = 1 << 20;
+use super::{checks, index_build, migration};
+use crate::operations::backup::state_files::{OWNER, ROOT, TABLES};
+use crate::service::{LOG, REPLICA, not_found, open_log, slots_after};
 
 /// The tables of a stopped node, for reading. Its files are not changed, and the node cannot start
 /// until this is dropped.
@@ -75,23 +71,17 @@ impl StoppedTables {
         schema: Schema,
         cache_bytes: usize,
     ) -> io::Result<Self> {
-        let home = dir.join(REPLICA);
-        if !fs::is_dir(home.join(LOG)) {
-            return Err(not_found(dir, "no node's log that can be read; pass its setting `dir`"));
-        }
-
-        let mut log = Inspection::open(home.join(LOG)).map_err(io::Error::other)?;
-        if !log.turn_to(group) {
-            return Err(not_found(dir, format_args!("no replica of {group}")));
-        }
-        let state_dir = replica_dir(&home, NodeIdentity::of(log.format()));
+        let (mut log, state_dir) = open_log(dir, group)?;
         if !fs::exists(state_dir.join(TABLES))? {
             return Err(not_found(dir, format_args!("no tables for {group}")));
         }
 
         let database = Database::open_read_only(&state_dir, cache_bytes)?;
-        let state = State::of(&database)?;
+        let mut state = State::of(&database)?;
         checks::check_rows(&schema, &state, database.fingerprints())?;
+        migration::begun(&schema, &state)?;
+        let indexes = index_build::verified(&schema, &state)?;
+        Arc::make_mut(&mut state.summary).indexes = indexes;
 
         let slots_behind = slots_after(&mut log, state.slot).map_err(io::Error::other)?;
         if slots_behind > 0 {
@@ -105,7 +95,7 @@ impl StoppedTables {
         Ok(Self { view, slots_behind, _database: database, _log: log })
     }
 
-    /// Returns the rows.
+    /// Returns the rows. The level is in the log and not in the tables, so [`View::level`] gives 0.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -122,31 +112,6 @@ impl StoppedTables {
     pub fn slots_behind(&self) -> u64 {
         self.slots_behind
     }
-}
-
-fn not_found(dir: &Path, what: impl fmt::Display) -> io::Error {
-    io::Error::new(ErrorKind::NotFound, format!("{} has {what}", dir.display()))
-}
-
-/// Counts the slots after `applied` that have commands, or that the log no longer holds.
-fn slots_after(log: &mut Inspection, applied: Slot) -> Result<u64, StorageError> {
-    let group = log.format().group;
-    let Some((_, through)) = log.slots() else { return Ok(0) };
-    let has_commands = |value: &&Value| {
-        let Value::Batch(batch) = value else { return false };
-        let mut kinds = batch.commands().iter().map(|command| command.kind);
-        kinds.any(|kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. }))
-    };
-
-    let mut count = 0;
-    let mut from = applied.next();
-    while from <= through {
-        let loaded = log.load(LoadRange { group, from, through, bytes_max: LOAD_BYTES_MAX })?;
-        count += loaded.values.iter().filter(has_commands).count() as u64;
-        count += u64::from(loaded.values.is_empty());
-        from = Slot::new(from.number() + loaded.values.len().max(1) as u64);
-    }
-    Ok(count)
 }
 
 /// Refuses a directory of a stopped node in which opening would create empty tables, or find some

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use paxos_core::ids::Slot;
+use paxos_core::ids::{LogClock, Slot};
 
 use super::audit::Audited;
 use super::database::file_bytes;
@@ -24,10 +24,11 @@ use super::restore::restore;
 use super::schema::Schema;
 use super::scrub::Scrubber;
 use super::store::Store;
+use super::transaction::Transaction;
 use super::view::View;
 use super::{TableApp, inspect};
 use crate::app::inspect::program;
-use crate::app::{Answer, Context, QueryHandler, Read, Reply};
+use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
 use crate::base::blocking::spawn_blocking;
 use crate::service::StateDir;
@@ -35,7 +36,7 @@ use crate::types::codec::CodecError;
 use crate::types::error::Rejection;
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::{
-    Batch, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
+    Batch, MigrationStatus, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
 
 pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
@@ -47,7 +48,8 @@ pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot 
 pub struct Tables<A> {
     store: Arc<Store>,
     audited: Arc<Audited>,
-    level: u32,
+    /// Why the last step of a migration has stopped at a row.
+    obstacle: Option<String>,
     queries: QueryHandler<View>,
     readers: Readers,
     app: PhantomData<fn() -> A>,
@@ -84,7 +86,7 @@ impl<A: TableApp> Tables<A> {
         Ok(Self {
             store,
             audited: audited.into(),
-            level: 0,
+            obstacle: None,
             queries,
             readers: Readers::new(),
             app: PhantomData,
@@ -97,12 +99,40 @@ impl<A: TableApp> Tables<A> {
     }
 
     fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, QueryFailure>> {
-        self.readers.clone().answer(self.view(), read, self.queries.clone()).boxed()
+        self.readers.clone().answer(self.store.watched_view(), read, self.queries.clone()).boxed()
+    }
+
+    /// Runs `change` on a thread, as the content of one slot.
+    async fn apply_slot<T: Default + Send + 'static>(
+        &mut self,
+        slot: Slot,
+        clock: LogClock,
+        mut change: impl FnMut(&mut Transaction, &Context) -> T + Send + 'static,
+    ) -> T {
+        let store = Arc::clone(&self.store);
+        let audited = Arc::clone(&self.audited);
+        let applying = spawn_blocking(move || {
+            let mut result = T::default();
+            let may_be_stored = audited.may_be_stored();
+            let applied = store.apply(slot, clock.millis(), may_be_stored, &mut |tx, millis| {
+                result = change(tx, &Context::at_millis(slot, millis).with_level(tx.level()));
+            });
+            store.dir.or_stop(applied);
+            audited.update(store.state());
+            result
+        });
+
+        applying.await.unwrap_or_else(|error| {
+            resume_unwind(
+                error.try_into_panic().unwrap_or_else(|error| Box::new(error.to_string())),
+            )
+        })
     }
 }
 
 impl<A> Drop for Tables<A> {
     fn drop(&mut self) {
+        self.store.wake_watchers();
         if !self.audited.may_be_stored() {
             self.store.close_unsynced();
         } else if let Err(error) = self.store.close() {
@@ -120,29 +150,38 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
-        let store = Arc::clone(&self.store);
-        let audited = Arc::clone(&self.audited);
-        let level = self.level;
-        let applying = spawn_blocking(move || {
-            let mut replies = Vec::with_capacity(commands.len());
-            let may_be_stored = audited.may_be_stored();
-            let applied = store.apply(slot, clock.millis(), may_be_stored, &mut |tx, millis| {
-                let cx = Context::at_millis(slot, millis).with_level(level);
-                for command in commands.drain(..) {
-                    let outcome = tx.run_command(|tx| A::apply(tx, &cx, command));
-                    replies.push(Reply::of(outcome));
-                }
-            });
-            store.dir.or_stop(applied);
-            audited.update(store.state());
-            replies
-        });
+        let apply = move |tx: &mut Transaction, cx: &Context| {
+            let run = |command| Reply::of(tx.run_command(|tx| A::apply(tx, cx, command)));
+            commands.drain(..).map(run).collect()
+        };
+        self.apply_slot(slot, clock, apply).await
+    }
 
-        applying.await.unwrap_or_else(|error| {
-            resume_unwind(
-                error.try_into_panic().unwrap_or_else(|error| Box::new(error.to_string())),
-            )
-        })
+    fn is_error_reply(reply: &Self::Reply) -> bool {
+        !matches!(reply.value(), Ok(Ok(_)))
+    }
+
+    fn next_timer(&self) -> Option<(LogClock, A::Command)> {
+        let (due, command) = A::next_timer(&self.view())?;
+        Some((due_clock(due), command))
+    }
+
+    fn pending_migration(&self) -> Option<MigrationStatus> {
+        if self.store.schema.migrations.is_empty() {
+            return None;
+        }
+        let status = self.view().migration_status(self.store.buffer_bytes)?;
+        Some(MigrationStatus { obstacle: self.obstacle.clone(), ..status })
+    }
+
+    fn apply_migration_step(
+        &mut self,
+        slot: Slot,
+        clock: LogClock,
+        rows: u16,
+    ) -> BoxFuture<'_, ()> {
+        let step = move |tx: &mut Transaction, cx: &Context| A::migration_step(tx, cx, rows).err();
+        async move { self.obstacle = self.apply_slot(slot, clock, step).await }.boxed()
     }
 
     async fn query(&self, read: Read<View>) -> Answer {
@@ -178,7 +217,7 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn raised(&mut self, level: u32) {
-        self.level = level;
+        self.store.set_level(level);
     }
 
     fn applied(&self) -> Slot {
@@ -192,7 +231,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn state_bytes(&self) -> u64 {
-        self.store.state().summary.tables.values().map(|table| file_bytes(table.totals)).sum()
+        let summary = self.store.state().summary;
+        let tables = summary.tables.values().map(|table| table.totals);
+        tables.chain(summary.indexes.values().map(|index| index.totals)).map(file_bytes).sum()
     }
 
     fn digest(&self) -> Option<StateDigest> {

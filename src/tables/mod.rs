@@ -11,12 +11,17 @@ mod database;
 mod file;
 mod fingerprint;
 mod image;
+mod index;
+mod index_build;
 mod inspect;
+pub(crate) mod json;
 mod key;
 mod machine;
+pub(crate) mod migration;
 mod open;
 mod order;
 mod overlay;
+mod ranges;
 mod reads;
 mod restore;
 mod rows;
@@ -29,19 +34,26 @@ mod state;
 mod store;
 mod transaction;
 mod view;
+mod watchers;
 
 use std::io;
+use std::time::SystemTime;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::index::{AnyIndex, Index, IndexView};
 pub use self::inspect::StoppedTables;
-pub use self::key::{Amount, AsKey, Key, ParseAmountError, Prefix, Timestamp};
+pub use self::key::{
+    Amount, AsKey, Borrowed, Borrows, Element, Key, ParseAmountError, Prefix, TextPrefix, Timestamp,
+};
 pub use self::machine::Tables;
+pub use self::migration::{ForEachRow, Migration, MoveRows};
 pub use self::open::open_tables;
+pub use self::ranges::Rows;
 pub use self::restore::AppState;
 pub use self::schema::{AnyTable, Table, Value};
 pub use self::transaction::Transaction;
-pub use self::view::{Rows, View};
+pub use self::view::View;
 use crate::app::Context;
 
 /// Like an [`crate::App`], but its whole state is in tables on disk, so its methods take no `self`.
@@ -91,6 +103,13 @@ pub trait TableApp: 'static {
     /// that is what a changed name or a rollback looks like.
     const TABLES: &'static [&'static dyn AnyTable];
 
+    /// All indexes. A release may add or remove some, without a level: each node builds what it
+    /// lacks before it serves.
+    const INDEXES: &'static [&'static dyn AnyIndex] = &[];
+
+    /// The migrations, in the order in which they run. Keep each until it has ended.
+    const MIGRATIONS: &'static [&'static dyn Migration] = &[];
+
     /// The serialized names of the fields that were removed from values on purpose, at any depth. A
     /// node does not start if a row has data in any other unknown field.
     ///
@@ -114,6 +133,12 @@ pub trait TableApp: 'static {
         cx: &Context,
         command: Self::Command,
     ) -> Result<Self::Reply, Self::Error>;
+
+    /// Returns the time at which these tables next want a command, and that command. It works as
+    /// [`crate::App::next_timer`] does. It runs after every batch, so read only the first row of an index.
+    fn next_timer(_view: &View) -> Option<(SystemTime, Self::Command)> {
+        None
+    }
 
     /// Returns whether a command can make the state larger. See [`crate::App::adds_data`].
     fn adds_data(_command: &Self::Command) -> bool {
@@ -153,5 +178,23 @@ pub trait TableApp: 'static {
     #[doc(hidden)]
     fn tables() -> Vec<&'static dyn AnyTable> {
         Self::TABLES.to_vec()
+    }
+
+    /// Like [`TableApp::tables`].
+    #[doc(hidden)]
+    fn indexes() -> Vec<&'static dyn AnyIndex> {
+        Self::INDEXES.to_vec()
+    }
+
+    /// Like [`TableApp::tables`].
+    #[doc(hidden)]
+    fn migrations() -> Vec<&'static dyn Migration> {
+        Self::MIGRATIONS.to_vec()
+    }
+
+    /// Lets the simulator record each step.
+    #[doc(hidden)]
+    fn migration_step(tx: &mut Transaction, _cx: &Context, rows: u16) -> Result<(), String> {
+        tx.migrate(rows)
     }
 }

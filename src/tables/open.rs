@@ -2,6 +2,7 @@
 
 use std::io;
 
+use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
 
 use super::machine::BELONGS_TO_APP;
@@ -27,6 +28,10 @@ impl<A: TableApp> GroupType for Tables<A> {
 
 impl<A: TableApp> AppType for Tables<A> {
     type State = View;
+
+    fn changed(view: &View) -> Option<BoxFuture<'static, ()>> {
+        view.changed()
+    }
 }
 
 /// Like [`crate::open`], for a [`TableApp`] (feature `tables`).

@@ -58,6 +58,12 @@ fn compare<K: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
     catch_unwind(|| Some(decode(a)?.cmp(&decode(b)?))).ok().flatten()
 }
 
+/// Compares the derived keys of two entries. Equal ones say nothing about the order.
+fn compare_entries<I: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
+    let decode = |bytes: &[u8]| key::decode_start::<I>(&bytes[PREFIX_BYTES..]).ok();
+    catch_unwind(|| Some(decode(a)?.cmp(&decode(b)?))).ok().flatten().filter(|order| order.is_ne())
+}
+
 fn is_set(flag: &AtomicBool) -> bool {
     flag.load(atomic::Ordering::Relaxed)
 }
@@ -86,6 +92,10 @@ impl KeyOrder {
             has_conflict: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn of_index<I: Key>() -> Option<Self> {
+        Some(Self { compare: compare_entries::<I>, ..Self::of::<I>()? })
     }
 
     /// Returns whether two keys sort alike by their bytes and by `Ord`, and remembers a conflict.
@@ -233,7 +243,8 @@ impl View {
             let is_reported = |table: &&Declared| {
                 table.order.as_ref().is_some_and(|order| is_set(&order.is_reported))
             };
-            let tables = self.schema.tables.iter().filter(is_reported);
+            let indexes = self.schema.indexes.iter().map(|index| &index.keys);
+            let tables = self.schema.tables.iter().chain(indexes).filter(is_reported);
             let names: Vec<_> = tables.map(|table| table.name).collect();
             dir.report_problem(Problem::warning("key_order", cause(&names), REMEDY));
         }

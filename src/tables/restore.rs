@@ -12,10 +12,8 @@ use redb::Durability;
 
 use super::image::Importer;
 use super::schema::{Value, unsupported};
-use super::state::State;
 use super::store::Store;
 use super::transaction::Transaction;
-use super::view::View;
 use crate::app;
 use crate::base::blocking::spawn_blocking;
 use crate::runtime::worker::thread::on_thread;
@@ -114,9 +112,8 @@ fn import_app(
     image: Vec<u8>,
     import: Import,
 ) -> io::Result<()> {
-    let mut state = State::default();
-    Arc::make_mut(&mut state.summary).clock = clock;
-    let mut transaction = Transaction::on(View::new(state, Arc::clone(&store.schema), None));
+    let mut transaction = Transaction::on_empty(Arc::clone(&store.schema));
+    Arc::make_mut(&mut transaction.view.state.summary).clock = clock;
 
     // The app's state already fills the memory, so the rows cannot all wait there too.
     let database = Arc::new(Mutex::new(store.create()?));

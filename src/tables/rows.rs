@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 pub(super) const PREFIX_BYTES: usize = 5;
 /// The first byte of every row's key.
 pub(super) const ROW: u8 = 1;
+/// The first byte of the key of every entry of an index.
+pub(super) const ENTRY: u8 = 3;
 /// What a row counts for in a [`Layer`] beyond its bytes, since writing it may rewrite a page.
-const ROW_WEIGHT: usize = 2048;
+pub(super) const ROW_WEIGHT: usize = 2048;
 
 pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 
@@ -128,6 +130,16 @@ pub(super) struct TableSummary {
 /// For each table, the fingerprint of the types that have read or written all of its rows.
 pub(super) type Fingerprints = BTreeMap<String, u64>;
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct IndexSummary {
+    /// Identifies the executable that has derived or verified all entries.
+    pub(super) program: Option<u64>,
+    pub(super) totals: Totals,
+}
+
+/// The indexes that are complete, by name.
+pub(super) type Indexes = BTreeMap<String, IndexSummary>;
+
 /// The part of the state that is not in rows.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Summary {
@@ -135,6 +147,9 @@ pub(super) struct Summary {
     pub(super) clock: u64,
     /// The tables that have rows.
     pub(super) tables: BTreeMap<String, TableSummary>,
+    /// Local to a replica, so an image leaves them out.
+    #[serde(skip)]
+    pub(super) indexes: Indexes,
 }
 
 impl Summary {

@@ -1,12 +1,13 @@
-//! The earlier content of the rows that commits have replaced under an open copy.
+//! Sorted runs of rows in a temporary file: those that commits have replaced under an open copy, or
+//! the entries of an index that is being built.
 //!
-//! Each commit appends one sorted run to a file without a name, which therefore never outlives the
-//! process. Reading merges the runs, and keeps only each run's next key in memory.
+//! The file has no name, and therefore never outlives the process. Reading merges the runs, and keeps
+//! only each run's next key in memory.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use paxos_env::fs::{self, File};
@@ -15,8 +16,6 @@ use paxos_storage::private;
 use super::database::remove_if_present;
 use super::rows::{Change, Row};
 
-/// The file's name until it is open.
-const TEMPORARY: &str = "tables.saved";
 /// A record begins with a checksum of the rest, the lengths of its key and value, and the hash.
 const HEAD_BYTES: usize = CHECKSUM_BYTES + 4 + 4 + 8;
 const CHECKSUM_BYTES: usize = 4;
@@ -25,14 +24,17 @@ const ABSENT: u32 = u32::MAX;
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) struct SavedRows {
+    /// The file's name until it is open.
     path: PathBuf,
+    /// What an error says has failed.
+    purpose: &'static str,
     /// `None` until a row is saved.
     file: Option<File>,
     len: u64,
     runs: BinaryHeap<Reverse<Run>>,
 }
 
-/// The unread records of one commit. Of two runs with the same key, the earlier sorts first.
+/// The unread records of one call of [`SavedRows::append`]. Of two runs with the same key, the earlier sorts first.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Run {
     next_key: Bytes,
@@ -42,8 +44,8 @@ struct Run {
 }
 
 /// The error has no kind that means damage, because the tables themselves are intact.
-fn failed(error: impl core::fmt::Display) -> io::Error {
-    io::Error::other(format!("cannot keep the rows that changed during a copy: {error}"))
+fn failed(purpose: &'static str) -> impl Fn(io::Error) -> io::Error + Copy {
+    move |error| io::Error::other(format!("cannot {purpose}: {error}"))
 }
 
 /// Returns the lengths of a record's key and value, and its hash.
@@ -68,15 +70,16 @@ fn put_record(out: &mut Vec<u8>, key: &[u8], row: Option<&Row>) {
 }
 
 impl SavedRows {
-    pub(super) fn new(dir: &Path) -> Self {
-        Self { path: dir.join(TEMPORARY), file: None, len: 0, runs: BinaryHeap::new() }
+    pub(super) fn new(path: PathBuf, purpose: &'static str) -> Self {
+        Self { path, purpose, file: None, len: 0, runs: BinaryHeap::new() }
     }
 
-    /// Saves the rows of one commit, which are sorted by key. The caller holds the database's lock.
+    /// Saves a run, which is sorted by key. No other thread may be creating a file of this name.
     pub(super) fn append(
         &mut self,
         rows: impl Iterator<Item = io::Result<(Bytes, Change)>>,
     ) -> io::Result<()> {
+        let failed = failed(self.purpose);
         let start = self.len;
         let mut buffer = Vec::new();
         for row in rows {
@@ -100,6 +103,7 @@ impl SavedRows {
             return Ok(None);
         };
 
+        let failed = failed(self.purpose);
         let earliest = self.take_record().map_err(failed)?;
         while self.runs.peek().is_some_and(|run| run.0.next_key == key) {
             self.take_record().map_err(failed)?;

@@ -1,6 +1,6 @@
 //! The tables that a release declares, and the checks that it reads stored rows as they were meant.
 
-use core::any::TypeId;
+use core::any::{Any, TypeId};
 use core::fmt;
 use core::hash::{Hash as _, Hasher as _};
 use core::marker::PhantomData;
@@ -13,11 +13,14 @@ use bytes::Bytes;
 use paxos_core::trace::Digest;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::index::{AnyIndex, DeclaredIndex};
 use super::key::{self, Key, PAST};
+use super::migration::{DeclaredMigration, Migration, PROGRESS};
 use super::order::KeyOrder;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
 use crate::app::inspect::program;
+use crate::types::codec::cbor;
 use crate::types::codec::cbor::loss::Loss;
 use crate::types::codec::cbor::stored::{self, Defaults};
 use crate::types::error::panic_message;
@@ -73,21 +76,36 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
     }
 
     fn declare(&self, droppable: &[String]) -> Declared {
-        let mut prefix = [ROW; PREFIX_BYTES];
-        prefix[1..].copy_from_slice(&crc32c::crc32c(self.name.as_bytes()).to_le_bytes());
         Declared {
             name: self.name,
-            prefix,
+            prefix: prefix_of(self.name),
+            position: 0,
+            indexes: Vec::new(),
+            is_moved: false,
             types: TypeId::of::<Self>(),
             droppable: droppable.to_vec(),
             defaults: Mutex::default(),
             fingerprint: fingerprint_of::<K, V>(droppable),
             order: KeyOrder::of::<K>(),
             verify_key: key::verify::<K>,
+            decode_row: |table, key, row, is_for_command| {
+                Ok(Box::new((table.decode_key::<K>(key)?, table.decode::<V>(row, is_for_command)?)))
+            },
+            key_as_cbor: |table, key| {
+                cbor::encode_one_way(&table.decode_key::<K>(key)?)
+                    .map_err(|error| table.error(error))
+            },
             check_key: |table, key| table.decode_key::<K>(key).map(drop),
             check_value: |table, row| table.check_kept::<V>(row, &table.decode(row, false)?),
         }
     }
+}
+
+/// Returns the start of the keys of a table's rows.
+pub(super) fn prefix_of(name: &str) -> [u8; PREFIX_BYTES] {
+    let mut prefix = [ROW; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&crc32c::crc32c(name.as_bytes()).to_le_bytes());
+    prefix
 }
 
 /// Identifies how a table's rows are read: by its types if they tell, or else by the executable.
@@ -102,7 +120,12 @@ fn fingerprint_of<K: Key, V: Value>(droppable: &[String]) -> Option<u64> {
 pub struct Declared {
     pub(super) name: &'static str,
     pub(super) prefix: [u8; PREFIX_BYTES],
-    types: TypeId,
+    /// Its position among the tables of the schema, and those of its indexes among theirs.
+    pub(super) position: usize,
+    pub(super) indexes: Vec<usize>,
+    /// Whether a migration moves rows from or to it.
+    pub(super) is_moved: bool,
+    pub(super) types: TypeId,
     /// The fields whose data may be dropped.
     droppable: Vec<String>,
     defaults: Mutex<Defaults>,
@@ -110,12 +133,18 @@ pub struct Declared {
     pub(super) fingerprint: Option<u64>,
     pub(super) order: Option<KeyOrder>,
     verify_key: fn(&[u8], u32) -> Result<(), serde::de::value::Error>,
+    decode_row: fn(&Self, &[u8], &Row, bool) -> io::Result<AnyRow>,
+    pub(super) key_as_cbor: fn(&Self, &[u8]) -> io::Result<Vec<u8>>,
     check_key: fn(&Self, &[u8]) -> io::Result<()>,
     check_value: fn(&Self, &Row) -> io::Result<()>,
 }
 
+/// A pair of a table's key and value.
+type AnyRow = Box<dyn Any>;
+
 /// A row that has been encoded, and read back.
-pub(super) struct NewRow {
+#[derive(Debug)]
+pub struct NewRow {
     pub(super) key: Bytes,
     /// The hash of the names in its key.
     pub(super) names: u32,
@@ -134,8 +163,9 @@ pub(super) fn starting_with(prefix: Vec<u8>) -> Bounds {
 }
 
 impl Declared {
-    fn error(&self, why: impl fmt::Display) -> io::Error {
-        unsupported(format!("in the table {:?}: {why}", self.name))
+    pub(super) fn error(&self, why: impl fmt::Display) -> io::Error {
+        let kind = if self.prefix[0] == ROW { "table" } else { "index" };
+        unsupported(format!("in the {kind} {:?}: {why}", self.name))
     }
 
     fn key_error(&self, why: impl fmt::Display) -> io::Error {
@@ -159,6 +189,14 @@ impl Declared {
 
     pub(super) fn decode_key<K: Key>(&self, bytes: &[u8]) -> io::Result<K> {
         key::decode(&bytes[PREFIX_BYTES..]).map_err(|error| self.key_error(error))
+    }
+
+    pub(super) fn decode_row(&self, key: &[u8], row: &Row) -> io::Result<AnyRow> {
+        (self.decode_row)(self, key, row, false)
+    }
+
+    pub(super) fn decode_for_command(&self, key: &[u8], row: &Row) -> io::Result<AnyRow> {
+        (self.decode_row)(self, key, row, true)
     }
 
     /// Encodes a row, unless it could not be read again.
@@ -191,11 +229,15 @@ impl Declared {
         Ok(new)
     }
 
-    /// Turns a panic in a type's own code into an error.
-    fn catching<T>(&self, what: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    /// Turns a panic in the user's code into an error.
+    pub(super) fn catching<T>(
+        &self,
+        what: &str,
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
         catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
             let message = panic_message(panic.as_ref());
-            Err(self.error(format_args!("{what}, because its type panicked: {message}")))
+            Err(self.error(format_args!("{what}, because its code panicked: {message}")))
         })
     }
 
@@ -270,7 +312,15 @@ impl Declared {
 /// All that a release declares.
 #[derive(Debug)]
 pub(super) struct Schema {
+    /// The last is the library's own, for the progress of migrations.
     pub(super) tables: Vec<Declared>,
+    pub(super) indexes: Vec<DeclaredIndex>,
+    /// In the order in which they run.
+    pub(super) migrations: Vec<DeclaredMigration>,
+    /// The highest level that the release supports.
+    pub(super) level: u32,
+    /// Identifies the executable.
+    pub(super) program: Option<u64>,
     /// The fields whose data may be dropped, and the tables that are not checked.
     pub(super) droppable: Vec<String>,
     /// Whether a range that differs from `Ord` panics.
@@ -279,15 +329,24 @@ pub(super) struct Schema {
 
 impl Schema {
     pub(super) fn of<A: TableApp>(drop_fields: &[String]) -> io::Result<Self> {
-        let schema = Self::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
-        Ok(Self { is_under_test: A::is_under_test(), ..schema })
+        let mut schema = Self::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
+        schema.is_under_test = A::is_under_test();
+        schema.level = A::level();
+        schema.program = program::<A>();
+
+        A::indexes().into_iter().try_for_each(|index| schema.add_index(index))?;
+        A::migrations().into_iter().try_for_each(|migration| schema.add_migration(migration))?;
+        Ok(schema)
     }
 
     fn new(tables: &[&dyn AnyTable], removed: &[&str], drop_fields: &[String]) -> io::Result<Self> {
         let mut droppable = drop_fields.to_vec();
         droppable.extend(removed.iter().map(|name| (*name).to_owned()));
 
-        let tables: Vec<_> = tables.iter().map(|table| table.declare(&droppable)).collect();
+        let all = tables.iter().copied().chain([&PROGRESS as &dyn AnyTable]).enumerate();
+        let tables: Vec<_> = all
+            .map(|(position, table)| Declared { position, ..table.declare(&droppable) })
+            .collect();
         for (index, table) in tables.iter().enumerate() {
             if let Some(other) = tables[..index].iter().find(|other| other.prefix == table.prefix) {
                 return Err(unsupported(format!(
@@ -296,29 +355,96 @@ impl Schema {
                 )));
             }
         }
-        Ok(Self { tables, droppable, is_under_test: false })
+        Ok(Self {
+            tables,
+            indexes: Vec::new(),
+            migrations: Vec::new(),
+            level: 0,
+            program: None,
+            droppable,
+            is_under_test: false,
+        })
+    }
+
+    fn add_index(&mut self, index: &'static dyn AnyIndex) -> io::Result<()> {
+        let (keys, table) = index.declare();
+        if let Some(other) = self.indexes.iter().find(|other| other.keys.prefix == keys.prefix) {
+            return Err(unsupported(format!(
+                "the indexes {:?} and {:?} would share their entries; rename one",
+                other.keys.name, keys.name
+            )));
+        }
+
+        let table = self.position_of(table)?;
+        self.tables[table].indexes.push(self.indexes.len());
+        self.indexes.push(DeclaredIndex { keys, table, index });
+        Ok(())
+    }
+
+    fn add_migration(&mut self, migration: &'static dyn Migration) -> io::Result<()> {
+        let name = migration.name();
+        let (level, source, target) = migration.declare();
+        let source = self.position_of(source)?;
+        let target = target.map(|target| self.position_of(target)).transpose()?;
+
+        let earlier = || self.migrations.iter();
+        let is_moved_away =
+            |table| earlier().any(|other| other.source == table && other.target.is_some());
+        let mistake = if level == 0 || level > self.level {
+            Some("needs a level from 1 to `TableApp::LEVEL`")
+        } else if earlier().any(|other| other.migration.name() == name) {
+            Some("is listed twice")
+        } else if earlier().any(|other| other.level > level) {
+            Some("is listed after one of a higher level")
+        } else if is_moved_away(source) {
+            Some("uses a table whose rows an earlier one moves away")
+        } else if target.is_some_and(|target| target == source || self.tables[target].is_moved) {
+            Some("must move the rows to a new table")
+        } else {
+            None
+        };
+        if let Some(mistake) = mistake {
+            return Err(unsupported(format!("the migration {name:?} {mistake}")));
+        }
+
+        for table in target.into_iter().flat_map(|target| [source, target]) {
+            self.tables[table].is_moved = true;
+        }
+        self.migrations.push(DeclaredMigration { migration, level, source, target });
+        Ok(())
+    }
+
+    fn position_of(&self, table: &dyn AnyTable) -> io::Result<usize> {
+        Ok(self.find_typed(table.name(), table.declare(&[]).types)?.position)
+    }
+
+    /// Returns the tables that the release lists.
+    pub(super) fn own_tables(&self) -> &[Declared] {
+        &self.tables[..self.tables.len() - 1]
     }
 
     pub(super) fn find<K: Key, V: Value>(&self, table: Table<K, V>) -> io::Result<&Declared> {
-        let declared = self.named(table.name);
-        declared.filter(|declared| declared.types == TypeId::of::<Table<K, V>>()).ok_or_else(|| {
+        self.find_typed(table.name, TypeId::of::<Table<K, V>>())
+    }
+
+    fn find_typed(&self, name: &str, types: TypeId) -> io::Result<&Declared> {
+        self.named(name).filter(|declared| declared.types == types).ok_or_else(|| {
             unsupported(format!(
-                "`TableApp::TABLES` lists no table {:?} of these types; add it",
-                table.name
+                "`TableApp::TABLES` lists no table {name:?} of these types; add it"
             ))
         })
     }
 
     pub(super) fn table_names(&self) -> Vec<&'static str> {
-        self.tables.iter().map(|table| table.name).collect()
+        self.own_tables().iter().map(|table| table.name).collect()
     }
 
-    fn named(&self, name: &str) -> Option<&Declared> {
+    pub(super) fn named(&self, name: &str) -> Option<&Declared> {
         self.tables.iter().find(|table| table.name == name)
     }
 
     pub(super) fn fingerprints(&self) -> Fingerprints {
-        let tables = self.tables.iter();
+        let tables = self.own_tables().iter();
         tables.filter_map(|table| Some((table.name.to_owned(), table.fingerprint?))).collect()
     }
 

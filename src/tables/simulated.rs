@@ -3,18 +3,24 @@
 use std::io;
 use std::sync::Arc;
 
-use super::TableApp;
 use super::audit::Digests;
 use super::checks::check_rows;
-use super::rows::Fingerprints;
+use super::database::End;
+use super::rows::{Fingerprints, Layer, Summary, after};
 use super::schema::Schema;
 use super::transaction::Transaction;
 use super::view::View;
+use super::{TableApp, migration};
+use crate::app::{Context, due_clock};
+
+const STEP_ROWS: u16 = 2;
 
 impl View {
     /// Returns a view that later commands do not affect.
     pub(crate) fn copy(&self) -> Self {
-        Self::new(self.state.clone(), Arc::clone(&self.schema), None)
+        let mut copy = Self::new(self.state.clone(), Arc::clone(&self.schema), None);
+        copy.level = self.level;
+        copy
     }
 
     pub(crate) fn digests(&self) -> Digests {
@@ -23,9 +29,44 @@ impl View {
 
     /// Gives these rows to the release `A`, after checking all of them as its first start would.
     pub(crate) fn reopen<A: TableApp>(&self) -> io::Result<Transaction> {
-        let state = Transaction::on(self.copy()).finish()?;
-        let schema = Schema { is_under_test: true, ..Schema::of::<A>(&[])? };
-        check_rows(&schema, &state, &Fingerprints::new())?;
-        Ok(Transaction::on(View::new(state, schema.into(), None)))
+        let old = Transaction::on(self.copy()).finish()?;
+        let schema = Arc::new(Schema { is_under_test: true, ..Schema::of::<A>(&[])? });
+        check_rows(&schema, &old, &Fingerprints::new())?;
+        migration::begun(&schema, &old)?;
+
+        let mut rows = Layer::default();
+        let mut tx = Transaction::on_empty(Arc::clone(&schema));
+        let mut scan = old.scan(after(None));
+        while let Some((key, row)) = scan.next(End::Front)? {
+            if let Some(table) = schema.tables.iter().find(|table| key.starts_with(&table.prefix)) {
+                tx.update_indexes(table.position, &key, [None, Some(&row)]);
+            }
+            rows.replace(key, Some(Some(row)));
+        }
+
+        let state = &mut tx.view.state;
+        let indexes = state.summary.indexes.clone();
+        state.summary = Arc::new(Summary { indexes, ..Summary::clone(&old.summary) });
+        state.layers.insert(0, rows.into());
+        Ok(tx)
+    }
+}
+
+impl Transaction {
+    /// Sets the time and the level that reads see.
+    pub(crate) fn enter(&mut self, cx: &Context) {
+        self.view.level = cx.level();
+        Arc::make_mut(&mut self.view.state.summary).clock = due_clock(cx.now()).millis();
+    }
+
+    /// Applies a command after a short step of the current migration, so that it meets every phase.
+    pub(crate) fn apply_simulated<A: TableApp>(
+        &mut self,
+        cx: &Context,
+        command: A::Command,
+    ) -> Result<A::Reply, A::Error> {
+        self.enter(cx);
+        self.migrate(STEP_ROWS).unwrap_or_else(|reason| panic!("{reason}"));
+        self.attempt(|tx| A::apply(tx, cx, command))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A clone is cheap, and later changes do not affect it. Reads and images use such clones.
 
+use core::cmp::Ordering;
 use core::ops::{Bound, RangeBounds as _};
 use std::io;
 use std::sync::Arc;
@@ -132,6 +133,19 @@ impl<'a> Scan<'a> {
     /// Like [`Scan::next`], without reading the value.
     pub(super) fn next_key(&mut self, end: End) -> io::Result<Option<Bytes>> {
         Ok(self.advance(end)?.map(|(key, _)| key))
+    }
+
+    /// Leaves out the keys from one end through `key`.
+    pub(super) fn skip_through(&mut self, end: End, key: Bytes) {
+        let (bound, inward) = match end {
+            End::Front => (&mut self.bounds.0, Ordering::Greater),
+            End::Back => (&mut self.bounds.1, Ordering::Less),
+        };
+        if !matches!(bound, Bound::Included(old) | Bound::Excluded(old) if Bytes::cmp(old, &key) == inward)
+        {
+            *bound = Bound::Excluded(key);
+            self.stored = [None, None];
+        }
     }
 
     fn advance(&mut self, end: End) -> io::Result<Option<(Bytes, Source<'a>)>> {

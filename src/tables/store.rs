@@ -5,6 +5,7 @@
 //! - The current state includes exactly the slots up to its own, and so does every commit.
 //! - It changes only under the database's lock. Reading it never waits for the disk.
 
+use core::sync::atomic::{AtomicU32, Ordering};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
@@ -14,11 +15,13 @@ use redb::Durability;
 use super::checks::{check_at_startup, check_copy};
 use super::copy::OpenCopy;
 use super::database::Database;
+use super::index_build;
 use super::rows::Summary;
 use super::schema::Schema;
 use super::state::State;
 use super::transaction::Transaction;
 use super::view::View;
+use super::watchers::{CLOCK, EVERYTHING, Watchers};
 use crate::operations::backup::state_files::TABLES;
 use crate::service::StateDir;
 
@@ -30,6 +33,8 @@ pub(super) struct Store {
     pub(super) schema: Arc<Schema>,
     pub(super) buffer_bytes: usize,
     cache_bytes: usize,
+    level: AtomicU32,
+    watchers: Arc<Watchers>,
     current: Mutex<Current>,
     /// `None` after [`Store::close`], and from [`Store::discard`] until a copy is installed.
     writer: Mutex<Option<Writer>>,
@@ -58,13 +63,14 @@ fn absent() -> io::Error {
     io::Error::other("the tables are closed, or wait for a copy")
 }
 
-/// All methods but `state`, `view` and `open_copy` block on the disk.
+/// The methods that can fail block on the disk.
 impl Store {
     pub(super) fn open(dir: &StateDir, schema: Schema, memory_bytes: usize) -> io::Result<Self> {
         let buffer_bytes = memory_bytes / BUFFER_SHARE;
         let cache_bytes = memory_bytes - buffer_bytes;
         let mut database = Database::open(dir, cache_bytes, schema.fingerprints())?;
         check_at_startup(dir, &schema, &mut database)?;
+        index_build::update(dir, &schema, &mut database, cache_bytes)?;
         let state = State::of(&database)?;
         dir.require(&dir.join(TABLES));
 
@@ -73,6 +79,8 @@ impl Store {
             schema: schema.into(),
             buffer_bytes,
             cache_bytes,
+            level: AtomicU32::new(0),
+            watchers: Arc::new(Watchers::new()),
             // redb syncs the file when it opens it.
             writer: Mutex::new(Some(Writer { database, synced: state.slot })),
             current: Mutex::new(Current::of(state)),
@@ -93,7 +101,30 @@ impl Store {
     }
 
     pub(super) fn view(&self) -> View {
-        View::new(self.state(), Arc::clone(&self.schema), Some(self.dir.clone()))
+        let mut view = View::new(self.state(), Arc::clone(&self.schema), Some(self.dir.clone()));
+        view.level = self.level();
+        view
+    }
+
+    /// Returns a view that can tell when what was read from it changes.
+    pub(super) fn watched_view(&self) -> View {
+        let generation = self.watchers.generation();
+        let mut view = self.view();
+        view.watched = Some((Arc::clone(&self.watchers), generation));
+        view
+    }
+
+    pub(super) fn level(&self) -> u32 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_level(&self, level: u32) {
+        self.level.store(level, Ordering::Relaxed);
+        self.wake_watchers();
+    }
+
+    pub(super) fn wake_watchers(&self) {
+        self.watchers.on_change(EVERYTHING);
     }
 
     /// Begins a copy of the current state, and returns it with that state's summary.
@@ -125,15 +156,18 @@ impl Store {
 
         let mut transaction = Transaction::on(view);
         apply(&mut transaction, clock);
+        let changed = transaction.written | CLOCK;
         let state = transaction.finish()?;
         if state.weight() > self.buffer_bytes {
-            return self.write(&state, writer, Durability::None);
+            self.write(&state, writer, Durability::None)?;
+        } else {
+            // The old state goes first, so that it shares no layer.
+            let mut current = self.current();
+            current.state = state;
+            current.state.merge_layers();
         }
 
-        // The old state goes first, so that it shares no layer.
-        let mut current = self.current();
-        current.state = state;
-        current.state.merge_layers();
+        self.watchers.on_change(changed);
         Ok(())
     }
 
@@ -188,6 +222,7 @@ impl Store {
         let mut writer = self.writer();
         *writer = None;
         *self.current() = Current::default();
+        self.wake_watchers();
 
         self.dir.release(&self.dir.join(TABLES));
         Database::delete(&self.dir)
@@ -200,8 +235,9 @@ impl Store {
 
     /// Replaces the state atomically with a complete copy, if this release can read that.
     pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
+        check_copy(&self.schema, &State::of(&database)?)?;
+        index_build::update(&self.dir, &self.schema, &mut database, self.cache_bytes)?;
         let copy = State::of(&database)?;
-        check_copy(&self.schema, &copy)?;
 
         let mut writer = self.writer();
         database.install(slot, &copy.summary)?;
@@ -209,6 +245,7 @@ impl Store {
 
         *self.current() = Current::of(State::of(&database)?);
         *writer = Some(Writer { database, synced: slot });
+        self.wake_watchers();
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! [`Transaction`]: the writes of commands, which go into the newest layer of a state.
 
+use core::any::Any;
 use core::fmt;
-use core::ops::Deref;
+use core::ops::{Deref, RangeBounds};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
@@ -10,10 +11,11 @@ use bytes::Bytes;
 
 use super::TableApp;
 use super::key::{AsKey, Key};
-use super::rows::{Change, Layer, PREFIX_BYTES, Row, TableSummary, Totals};
+use super::rows::{Change, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals};
 use super::schema::{NewRow, Schema, Table, Value};
 use super::state::State;
 use super::view::View;
+use super::watchers::{self, TableSet};
 
 /// The limits of a table's sample keys, which are written with every commit.
 const SAMPLE_KEYS_MAX: usize = 64;
@@ -26,7 +28,9 @@ pub(super) type Spill = Box<dyn FnMut(&mut State) -> io::Result<()> + Send + Syn
 ///
 /// A command's writes stay in memory until it ends, so spread a large change over many commands.
 pub struct Transaction {
-    view: View,
+    pub(super) view: View,
+    /// The tables that were written, also by commands that were undone.
+    pub(super) written: TableSet,
     /// The changes of the attempts in progress, oldest first.
     undo: Vec<Undo>,
     is_in_attempt: bool,
@@ -35,6 +39,7 @@ pub struct Transaction {
 
 /// What one write replaced.
 struct Undo {
+    /// The table or the index.
     table: &'static str,
     key: Bytes,
     change: Option<Change>,
@@ -62,18 +67,26 @@ impl Transaction {
     ///
     /// # Panics
     ///
-    /// Panics if two tables have the same name. The transaction's methods panic on a row that
+    /// Panics if the tables, indexes and migrations do not fit together. The transaction's methods panic on a row that
     /// cannot be read back, and on a range whose result differs from what `Ord` gives.
     pub fn new<A: TableApp>() -> Self {
         let schema = Schema::of::<A>(&[]).unwrap_or_else(|error| panic!("{error}"));
         let schema = Schema { is_under_test: true, ..schema };
-        Self::on(View::new(State::default(), schema.into(), None))
+        Self::on_empty(schema.into())
+    }
+
+    pub(super) fn on_empty(schema: Arc<Schema>) -> Self {
+        let mut state = State::default();
+        let names = schema.indexes.iter().map(|index| index.keys.name.to_owned());
+        Arc::make_mut(&mut state.summary).indexes =
+            names.map(|name| (name, IndexSummary::default())).collect();
+        Self::on(View::new(state, schema, None))
     }
 
     pub(super) fn on(mut view: View) -> Self {
         view.is_for_command = true;
         view.state.layers.push(Arc::default());
-        Self { view, undo: Vec::new(), is_in_attempt: false, spill: None }
+        Self { view, written: 0, undo: Vec::new(), is_in_attempt: false, spill: None }
     }
 
     /// Sets the value of a key.
@@ -88,12 +101,15 @@ impl Transaction {
     ) {
         let table = self.declared(table);
         if let Some(new) = self.or_refuse(table.encode_row(key, value)) {
-            self.compare_new_key(table, &new.key);
-            self.insert_row(table.name, new);
+            self.insert_row(table.position, new);
         }
     }
 
-    fn insert_row(&mut self, table: &'static str, NewRow { key, names, row }: NewRow) {
+    pub(super) fn insert_row(&mut self, position: usize, NewRow { key, names, row }: NewRow) {
+        let table = &self.schema.tables[position];
+        self.compare_new_key(table, &key);
+
+        let table = table.name;
         let sample = &key[PREFIX_BYTES..];
         let samples = self.state.summary.tables.get(table).map(|table| &table.sample_keys);
         let is_sample = sample.len() <= SAMPLE_KEY_BYTES_MAX
@@ -103,7 +119,7 @@ impl Transaction {
         if is_sample {
             self.summary(table).sample_keys.insert(names, sample.to_vec());
         }
-        self.write(table, key, Some(row), is_sample.then_some(names));
+        self.write(position, key, Some(row), is_sample.then_some(names));
     }
 
     /// Removes a key, and returns its value.
@@ -115,8 +131,40 @@ impl Transaction {
         let value = self.get(table, key)?;
         let table = self.declared(table);
         let (key, _) = self.or_unwind(table.encode_key(key));
-        self.write(table.name, key.into(), None, None);
+        self.write(table.position, key.into(), None, None);
         Some(value)
+    }
+
+    /// Removes the rows with keys in `range`, and returns their number.
+    pub fn remove_range<K: Key, V: Value>(
+        &mut self,
+        table: Table<K, V>,
+        range: impl RangeBounds<K>,
+    ) -> u64 {
+        let mut rows = self.range(table, range);
+        let keys = core::iter::from_fn(move || rows.next_encoded_key()).collect();
+        self.remove_all(self.declared(table).position, keys)
+    }
+
+    /// Reads all rows in order, removes those for which `keep` returns false, and returns their number.
+    pub fn retain<K: Key, V: Value>(
+        &mut self,
+        table: Table<K, V>,
+        mut keep: impl FnMut(&K, &V) -> bool,
+    ) -> u64 {
+        let declared = self.declared(table);
+        let removed = self.range(table, ..).filter(|(key, value)| !keep(key, value));
+        let keys =
+            removed.map(|(key, _)| self.or_unwind(declared.encode_key(&key)).0.into()).collect();
+        self.remove_all(declared.position, keys)
+    }
+
+    fn remove_all(&mut self, table: usize, keys: Vec<Bytes>) -> u64 {
+        let count = keys.len() as u64;
+        for key in keys {
+            self.write(table, key, None, None);
+        }
+        count
     }
 
     /// Runs `work`, and undoes its writes if it returns an error. The library runs each command in
@@ -166,13 +214,66 @@ impl Transaction {
         self.view.failure.into_inner().map_or(Ok(state), Err)
     }
 
-    fn write(&mut self, table: &'static str, key: Bytes, change: Change, sample: Option<u32>) {
+    /// Writes a row of the table at this position, and what is derived from it.
+    pub(super) fn write(
+        &mut self,
+        position: usize,
+        key: Bytes,
+        change: Change,
+        sample: Option<u32>,
+    ) {
+        let table = &self.schema.tables[position];
+        let name = table.name;
+        if table.is_moved || !table.indexes.is_empty() {
+            let old = self.or_unwind(self.state.row(&key));
+            let rows = [old.as_ref(), change.as_ref()];
+            // The row goes first, so that its sample key is undone if a later write is refused.
+            self.put(name, key.clone(), change.clone(), sample);
+            self.update_indexes(position, &key, rows);
+            self.repeat_in_new_table(position, &key, rows[0], rows[1]);
+        } else {
+            self.put(name, key, change, sample);
+        }
+        self.written |= watchers::bit(position);
+    }
+
+    /// Replaces the entries of a row's old content with those of its new one.
+    pub(super) fn update_indexes(&mut self, position: usize, key: &[u8], rows: [Option<&Row>; 2]) {
+        let schema = Arc::clone(&self.schema);
+        let table = &schema.tables[position];
+        if table.indexes.is_empty() {
+            return;
+        }
+
+        // A build sees only the stored row, so this decodes even the one that was just encoded.
+        let rows = rows.map(|row| Some(self.or_unwind(table.decode_row(key, row?))));
+        for index in table.indexes.iter().map(|index| &schema.indexes[*index]) {
+            let entries = |row: &Option<Box<dyn Any>>| match row {
+                Some(row) => self.or_unwind(index.entries(key, &**row)),
+                None => Vec::new(),
+            };
+            let [old, new] = rows.each_ref().map(entries);
+            let lacks = |entries: &[(Bytes, Row)], key: &Bytes| {
+                entries.binary_search_by(|(other, _)| other.cmp(key)).is_err()
+            };
+
+            for (key, _) in old.iter().filter(|(key, _)| lacks(&new, key)) {
+                self.put(index.keys.name, key.clone(), None, None);
+            }
+            for (key, entry) in new.into_iter().filter(|(key, _)| lacks(&old, key)) {
+                self.compare_new_key(&index.keys, &key);
+                self.put(index.keys.name, key, Some(entry), None);
+            }
+        }
+    }
+
+    /// Writes one row of a table, or one entry of an index.
+    fn put(&mut self, table: &'static str, key: Bytes, change: Change, sample: Option<u32>) {
         let [removed, added] =
             [self.or_unwind(self.state.head(&key)), change.as_ref().map(Row::head)]
                 .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
-        let summary = self.summary(table);
-        let totals = summary.totals;
-        summary.totals = totals.minus(removed).plus(added);
+        let current = self.totals(table, &key);
+        let totals = core::mem::replace(current, current.minus(removed).plus(added));
         let change = self.layer().replace(key.clone(), Some(change));
 
         if self.is_in_attempt {
@@ -187,11 +288,20 @@ impl Transaction {
         for Undo { table, key, change, totals, sample } in
             self.undo.split_off(start).into_iter().rev()
         {
+            *self.totals(table, &key) = totals;
             self.layer().replace(key, change);
-            let summary = self.summary(table);
-            summary.totals = totals;
-            summary.sample_keys.retain(|names, _| Some(*names) != sample);
+            if let Some(names) = sample {
+                self.summary(table).sample_keys.remove(&names);
+            }
         }
+    }
+
+    fn totals(&mut self, name: &str, key: &[u8]) -> &mut Totals {
+        if key[0] == ROW {
+            return &mut self.summary(name).totals;
+        }
+        let indexes = &mut Arc::make_mut(&mut self.view.state.summary).indexes;
+        &mut indexes.get_mut(name).expect("all indexes are built before the first command").totals
     }
 
     fn layer(&mut self) -> &mut Layer {

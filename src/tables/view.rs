@@ -5,20 +5,18 @@
 //! - A failure unwinds the caller's code, and is remembered in case that code catches the unwinding.
 
 use core::fmt;
-use core::marker::PhantomData;
-use core::ops::{Bound, RangeBounds};
+use core::sync::atomic::{AtomicU64, Ordering};
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use serde::Serialize;
+use futures::future::BoxFuture;
 
-use super::database::End;
-use super::key::{AsKey, Key, Prefix};
-use super::rows::Bounds;
-use super::schema::{AnyTable, Declared, Schema, Table, Value, starting_with};
-use super::state::{Scan, State};
+use super::key::{AsKey, Key};
+use super::schema::{AnyTable, Declared, Schema, Table, Value};
+use super::state::State;
+use super::watchers::{self, CLOCK, EVERYTHING, TableSet, Watchers};
 use crate::service::StateDir;
 
 /// Whoever waits for a read.
@@ -36,7 +34,11 @@ pub(super) trait Caller: Send + Sync {
 pub struct View {
     pub(super) state: State,
     pub(super) schema: Arc<Schema>,
+    pub(super) level: u32,
     pub(super) is_for_command: bool,
+    /// The replica's watchers and their generation, in a read.
+    pub(super) watched: Option<(Arc<Watchers>, u64)>,
+    tables_read: AtomicU64,
     pub(super) caller: Option<Arc<dyn Caller>>,
     /// Is told of failures of the disk, and of problems.
     pub(super) dir: Option<StateDir>,
@@ -47,6 +49,7 @@ pub struct View {
 
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.note_read(EVERYTHING);
         let tables = self.state.summary.tables.iter();
         f.debug_map().entries(tables.map(|(name, table)| (name, table.totals.rows))).finish()
     }
@@ -57,7 +60,10 @@ impl View {
         Self {
             state,
             schema,
+            level: 0,
             is_for_command: false,
+            watched: None,
+            tables_read: AtomicU64::new(0),
             caller: None,
             dir,
             failure: OnceLock::new(),
@@ -92,45 +98,21 @@ impl View {
         self.state.summary.totals_of(self.declared(table).name).rows
     }
 
-    /// Returns the rows with keys in `range`, in order. `..` gives all of them, and a range that
-    /// ends before its start gives none.
-    ///
-    /// # Panics
-    ///
-    /// In a test, it panics if `Ord` would give other rows or another order. See [`Key`].
-    pub fn range<K: Key, V: Value>(
-        &self,
-        table: Table<K, V>,
-        range: impl RangeBounds<K>,
-    ) -> Rows<'_, K, V> {
-        let table = self.declared(table);
-        let encode = |bound: Bound<&K>| bound.map(|key| self.encode_bound(table, key).into());
-        let range = (encode(range.start_bound()), encode(range.end_bound()));
-        self.check_range(table, &range);
-
-        let or = |bound, outermost| if bound == Bound::Unbounded { outermost } else { bound };
-        let (first, last) = table.bounds();
-        self.rows(table, (or(range.0, first), or(range.1, last)))
+    /// Returns the log's time at the last command, as [`Context::now`](crate::Context::now) gave it.
+    /// It does not advance while no command arrives.
+    pub fn now(&self) -> SystemTime {
+        self.note_read(CLOCK);
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.state.summary.clock)
     }
 
-    /// Returns the rows whose keys, which are tuples, start with the elements of `prefix`, in order.
-    pub fn prefix<K: Key, V: Value>(
-        &self,
-        table: Table<K, V>,
-        prefix: &(impl Prefix<K> + ?Sized),
-    ) -> Rows<'_, K, V> {
-        let table = self.declared(table);
-        let prefix = self.encode_bound(table, prefix);
-        self.check_prefix(table, &prefix);
-        self.rows(table, starting_with(prefix))
-    }
-
-    fn encode_bound(&self, table: &Declared, key: &(impl Serialize + ?Sized)) -> Vec<u8> {
-        self.or_refuse(table.encode_key(key)).map_or_else(|| table.prefix.to_vec(), |(key, _)| key)
+    /// Returns the level that the cluster has been raised to.
+    pub fn level(&self) -> u32 {
+        self.level
     }
 
     /// Returns the digest of these tables' rows, which is the same on all replicas.
     pub fn digest(&self, tables: &[&dyn AnyTable]) -> u128 {
+        self.note_read(EVERYTHING);
         let digests = tables.iter().map(|table| self.state.summary.totals_of(table.name()).digest);
         digests.fold(0, u128::wrapping_add)
     }
@@ -138,6 +120,7 @@ impl View {
     /// Like [`View::digest`] of all tables, but reads the rows instead of their running totals.
     #[cfg(feature = "sim")]
     pub(crate) fn scanned_digest(&self) -> u128 {
+        use super::database::End;
         use super::rows::{Totals, after};
 
         let mut scan = self.state.scan(after(None));
@@ -145,18 +128,27 @@ impl View {
         rows.map(|(key, row)| Totals::of(&key, row.head()).digest).fold(0, u128::wrapping_add)
     }
 
-    fn rows<'a, K, V>(&'a self, table: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
-        Rows {
-            view: self,
-            table,
-            scan: self.state.scan(bounds),
-            passed: [None, None],
-            types: PhantomData,
+    pub(super) fn declared<K: Key, V: Value>(&self, table: Table<K, V>) -> &Declared {
+        let table = self.or_unwind(self.schema.find(table));
+        self.note_read(watchers::bit(table.position));
+        if table.is_moved {
+            self.or_refuse(self.check_is_current(table));
+        }
+        table
+    }
+
+    fn note_read(&self, tables: TableSet) {
+        if self.watched.is_some() {
+            self.tables_read.fetch_or(tables, Ordering::Relaxed);
         }
     }
 
-    pub(super) fn declared<K: Key, V: Value>(&self, table: Table<K, V>) -> &Declared {
-        self.or_unwind(self.schema.find(table))
+    /// Waits until something that was read from this view has changed.
+    pub(super) fn changed(&self) -> Option<BoxFuture<'static, ()>> {
+        let (watchers, generation) = self.watched.as_ref()?;
+        let read = self.tables_read.load(Ordering::Relaxed);
+        // A new level or a copy changes everything, so one bit is enough to notice those.
+        Some(watchers.changed(if read == 0 { CLOCK } else { read }, *generation))
     }
 
     pub(super) fn or_unwind<T>(&self, result: io::Result<T>) -> T {
@@ -190,55 +182,5 @@ impl View {
             dir.report(error);
         }
         resume_unwind(Box::new(error.to_string()))
-    }
-}
-
-/// The keys and values of a range, which are read one by one. `rev` gives them in descending order.
-#[must_use = "it reads nothing until it is iterated"]
-pub struct Rows<'a, K, V> {
-    view: &'a View,
-    table: &'a Declared,
-    scan: Scan<'a>,
-    /// The last key from each [`End`], if the order of the keys is checked.
-    passed: [Option<Bytes>; 2],
-    types: PhantomData<fn() -> (K, V)>,
-}
-
-impl<K, V> fmt::Debug for Rows<'_, K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Rows").field(&self.table.name).finish()
-    }
-}
-
-impl<K: Key, V: Value> Rows<'_, K, V> {
-    fn read(&mut self, end: End) -> Option<(K, V)> {
-        let view = self.view;
-        let (key, row) = view.or_unwind(self.scan.next(end))?;
-        if self.table.order.is_some()
-            && let Some(previous) = self.passed[end as usize].replace(key.clone())
-        {
-            view.check_successive(self.table, &previous, &key);
-        }
-
-        let key = view.or_unwind(self.table.decode_key(&key));
-        Some((key, view.or_unwind(self.table.decode(&row, view.is_for_command))))
-    }
-}
-
-impl<K: Key, V: Value> Iterator for Rows<'_, K, V> {
-    type Item = (K, V);
-
-    fn next(&mut self) -> Option<(K, V)> {
-        self.read(End::Front)
-    }
-
-    fn last(mut self) -> Option<(K, V)> {
-        self.next_back()
-    }
-}
-
-impl<K: Key, V: Value> DoubleEndedIterator for Rows<'_, K, V> {
-    fn next_back(&mut self) -> Option<(K, V)> {
-        self.read(End::Back)
     }
 }

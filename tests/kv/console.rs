@@ -53,7 +53,12 @@ fn open_page_reports_the_death_of_the_leader_and_then_the_recovery() {
     wait_for_texts(&["Healthy", "1 failure", "3 of 3"]);
 
     nodes[usize::from(leader) - 1].kill();
-    wait_for_texts(&["Degraded", &format!("No answer from replica {id}"), "No failure", "Remedy"]);
+    wait_for_texts(&[
+        "Degraded",
+        &format!("No answer from replica {id}"),
+        "No further failure",
+        "Remedy",
+    ]);
 
     nodes[usize::from(leader) - 1] = site.start(leader);
     wait_for_texts(&["Healthy", "1 failure", "3 of 3", "Leader changes"]);

@@ -1,13 +1,20 @@
-//! The application of `--on-disk`: a few documents in tables, some of them longer than a page.
+//! The application of `--on-disk`: a few documents in tables, some of them longer than a page,
+//! and some with a timer.
+
+use std::time::{Duration, SystemTime};
 
 use paxos::Context;
 use paxos::sim::Rng;
-use paxos::tables::{AnyTable, Table, TableApp, Transaction};
+use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction, View};
 use serde::{Deserialize, Serialize};
 
 const TEXTS: Table<u64, String> = Table::new("texts");
 /// The number of times that each document was written.
 const VERSIONS: Table<u64, u64> = Table::new("versions");
+/// The time at which a document is to be removed.
+const DEADLINES: Table<u64, SystemTime> = Table::new("deadlines");
+const BY_DEADLINE: Index<SystemTime, u64, SystemTime> =
+    Index::new("by_deadline", DEADLINES, |at| *at);
 
 /// Few, so that a short absence misses more log than the state is worth.
 const DOCUMENTS: u64 = 10;
@@ -25,6 +32,14 @@ pub(crate) enum Command {
         from: u64,
         to: u64,
     },
+    /// Sets or moves the deadline.
+    RemoveLater {
+        id: u64,
+        millis: u64,
+    },
+    Expire {
+        id: u64,
+    },
 }
 
 impl TableApp for Documents {
@@ -34,9 +49,10 @@ impl TableApp for Documents {
     /// The document that is missing, or in the way.
     type Error = u64;
 
-    const TABLES: &[&dyn AnyTable] = &[&TEXTS, &VERSIONS];
+    const TABLES: &[&dyn AnyTable] = &[&TEXTS, &VERSIONS, &DEADLINES];
+    const INDEXES: &[&dyn AnyIndex] = &[&BY_DEADLINE];
 
-    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<Option<String>, u64> {
+    fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<Option<String>, u64> {
         let (id, text) = match command {
             Command::Put { id, text } => (id, text),
             Command::Rename { from, to } => {
@@ -46,6 +62,14 @@ impl TableApp for Documents {
                 }
                 (to, text)
             }
+            Command::RemoveLater { id, millis } => {
+                tx.insert(DEADLINES, &id, &(cx.now() + Duration::from_millis(millis)));
+                return Ok(None);
+            }
+            Command::Expire { id } => {
+                tx.remove(DEADLINES, &id);
+                return Ok(tx.remove(TEXTS, &id));
+            }
         };
 
         let replaced = tx.get(TEXTS, &id);
@@ -54,10 +78,18 @@ impl TableApp for Documents {
         tx.insert(VERSIONS, &id, &version);
         Ok(replaced)
     }
+
+    fn next_timer(view: &View) -> Option<(SystemTime, Command)> {
+        let ((due, id), _) = view.index(BY_DEADLINE).range(..).next()?;
+        Some((due, Command::Expire { id }))
+    }
 }
 
 pub(crate) fn draw(rng: &mut Rng) -> Command {
     let id = rng.below(DOCUMENTS);
+    if rng.chance(150) {
+        return Command::RemoveLater { id, millis: *rng.pick(&[0, 20, 500, 3000, 20_000]) };
+    }
     if rng.chance(250) {
         return Command::Rename { from: id, to: rng.below(DOCUMENTS + 2) };
     }

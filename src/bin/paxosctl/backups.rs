@@ -108,7 +108,7 @@ async fn read_all(backup: &StoredBackup) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-fn configured(url: Option<String>) -> Result<(String, BackupOptions), Failure> {
+pub(crate) fn configured(url: Option<String>) -> Result<(String, BackupOptions), Failure> {
     let options = Settings::backup_from_env().map_err(failed)?;
     let url = url.or_else(|| options.url.clone());
     let url =
@@ -121,6 +121,6 @@ fn block_on<T>(work: impl Future<Output = Result<T, ArchiveError>>) -> Result<T,
     runtime.block_on(work).map_err(failed)
 }
 
-fn failed(error: impl Display) -> Failure {
+pub(crate) fn failed(error: impl Display) -> Failure {
     Failure::Failed(error.to_string())
 }

@@ -60,6 +60,8 @@ paxosctl undrain /var/lib/kv
 paxosctl retire --group 7 --yes /var/lib/kv
 paxosctl backups s3://backups/kv
 paxosctl backups --json file:///mnt/backups
+paxosctl dump /var/lib/shop
+paxosctl dump --group 7 s3://backups/shop
 paxosctl verify s3://backups/kv
 paxosctl verify --all file:///mnt/backups
 paxosctl snapshot /var/lib/kv

@@ -18,6 +18,8 @@ mod cluster;
 mod decommission;
 mod dispute;
 mod drain;
+#[cfg(feature = "service")]
+mod dump;
 mod export;
 mod groups;
 mod health;
@@ -116,6 +118,8 @@ fn run() -> Result<(), Failure> {
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Backup { target, url } => backup::run(&target.choose()?, url),
         Verb::Export { target, file } => export::run(&target, &file),
+        #[cfg(feature = "service")]
+        Verb::Dump { source, group } => dump::run(&source, group),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
         #[cfg(feature = "service")]
         Verb::Log(LogVerb::Show(target)) => slot::run(&target),

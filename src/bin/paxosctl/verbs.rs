@@ -376,6 +376,20 @@ pub(crate) enum Verb {
         file: String,
     },
 
+    /// Print the state of a stopped node or a backup as JSON
+    ///
+    /// It reads an App or tables without their program, and changes no file. For a running node,
+    /// first write a file with `export`. Tables need a paxosctl that is built with that feature.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    Dump {
+        /// A node's directory, a file of `export`, or the directory or URL of backups
+        source: String,
+        /// The group, of a cluster of many [default: 0]
+        #[arg(long, value_name = "N", value_parser = args::group)]
+        group: Option<GroupId>,
+    },
+
     /// Examine a stopped replica's log
     #[command(subcommand, arg_required_else_help = false)]
     Log(LogVerb),

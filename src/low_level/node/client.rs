@@ -356,16 +356,7 @@ impl<M: StateMachine> Client<M> {
 
     /// Checks that the log's level allows this command (rule U3), and that there is room for it.
     pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ClientError> {
-        let needed = M::level_of(command);
-        let raised = self.shared.level().machine;
-        if needed > raised {
-            return Err(ClientError::Rejected(Rejection::Level { needed, raised }));
-        }
-
-        if M::adds_data(command) && self.shared.shortage().is_some() {
-            return Err(ClientError::Rejected(Rejection::StorageFull));
-        }
-        Ok(())
+        self.shared.admit::<M>(command).map_err(ClientError::Rejected)
     }
 
     /// Implements [`crate::Node::raise_level`]. Rule U1.

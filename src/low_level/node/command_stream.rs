@@ -32,6 +32,9 @@ pub struct AppliedCommand<C> {
     pub clock: LogClock,
     /// The command.
     pub command: C,
+    /// Whether a `TableApp` returned an error for it or refused it, so that it changed nothing.
+    /// `None` if the state on disk included it when this node started: replies are not stored.
+    pub is_error: Option<bool>,
 }
 
 /// The commands that a node applies, in order and each exactly once. Created by
@@ -136,10 +139,14 @@ impl<C: 'static> CommandStream<C> {
         }
 
         let (slot, value) = self.slots.next_value().await?;
-        let omitted = self.shared.unapplied.positions(slot)?;
+        let [omitted, errors] = self.shared.unapplied.positions(slot)?;
         if let AppliedSlot::Batch(batch) = self.slots.decode(slot, &value, &omitted)? {
             let Batch { clock, commands, .. } = batch;
-            let applied = |(index, command)| AppliedCommand { slot, index, clock, command };
+            let is_known = self.shared.included.get().is_none_or(|included| slot > *included);
+            let applied = |(index, command)| {
+                let is_error = is_known.then(|| errors.binary_search(&index).is_ok());
+                AppliedCommand { slot, index, clock, command, is_error }
+            };
             self.ready.extend(commands.into_iter().enumerate().map(applied));
         }
         Ok(())

@@ -10,7 +10,6 @@
 use core::num::NonZeroU32;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
 use paxos_core::port::Lane;
@@ -59,6 +58,8 @@ enum Verdict {
 /// The commands that wait for approval, and the members whose approvals are remembered.
 pub(super) struct Approvals {
     held: VecDeque<Held>,
+    /// The question about the command of a timer, which passes no queue.
+    timer: Option<Question>,
     /// The members that approved all remembered shapes. `None` if none are remembered.
     approvers: Option<Vec<ReplicaId>>,
     generation: NonZeroU32,
@@ -73,6 +74,7 @@ impl Approvals {
     pub(super) fn new(incarnation: Incarnation, now: Time) -> Self {
         Self {
             held: VecDeque::new(),
+            timer: None,
             approvers: None,
             generation: NonZeroU32::MIN,
             unresponsive: BTreeSet::new(),
@@ -101,8 +103,13 @@ impl Approvals {
         }
     }
 
+    pub(super) fn forget_timer(&mut self) {
+        self.timer = None;
+    }
+
     fn questions(&mut self) -> impl Iterator<Item = &mut Question> {
-        self.held.iter_mut().take(QUESTIONS_MAX).filter_map(|held| held.question.as_mut())
+        let held = self.held.iter_mut().take(QUESTIONS_MAX);
+        held.filter_map(|held| held.question.as_mut()).chain(&mut self.timer)
     }
 }
 
@@ -127,15 +134,12 @@ impl Driver {
         if self.shared.is_unverified() && !self.shared.refuses_requests() {
             return self.hold_arrived();
         }
-        let checker = self.shared.checker.get().filter(|_| !self.shared.is_unverified());
+        let checker = self.shared.checker.get().filter(|_| !self.shared.is_unverified()).cloned();
         let Some(checker) = checker else {
             self.intake.requests.splice(..0, self.approvals.drain());
             return;
         };
-        if self.approvals.approvers.as_ref().is_some_and(|ids| !self.includes_reachable(ids, now)) {
-            self.approvals.approvers = None;
-            self.approvals.generation = checker.forget_approvals();
-        }
+        self.forget_outdated_approvals(&checker, now);
 
         let approval = Some(self.approvals.generation);
         let passes = |request| commands(request).is_none_or(|payload| payload.approval == approval);
@@ -143,9 +147,35 @@ impl Driver {
             return;
         }
 
-        let checker = Arc::clone(checker);
         self.hold_arrived();
         self.advance_held(&checker, now);
+    }
+
+    /// Returns whether the members have approved the command of a timer, and asks them otherwise.
+    pub(super) fn judge_timer(
+        &mut self,
+        payload: &mut Payload,
+        now: Time,
+    ) -> Result<bool, Rejection> {
+        let Some(checker) = self.shared.checker.get().cloned() else { return Ok(true) };
+        self.forget_outdated_approvals(&checker, now);
+
+        let mut question = self.approvals.timer.take();
+        let verdict = self.judge_held(&checker, payload, &mut question, now);
+        self.approvals.timer = question;
+        match verdict {
+            Verdict::Wait => Ok(false),
+            Verdict::Pass => Ok(true),
+            Verdict::Reject(rejection) => Err(rejection),
+        }
+    }
+
+    #[inline]
+    fn forget_outdated_approvals(&mut self, checker: &Checker, now: Time) {
+        if self.approvals.approvers.as_ref().is_some_and(|ids| !self.includes_reachable(ids, now)) {
+            self.approvals.approvers = None;
+            self.approvals.generation = checker.forget_approvals();
+        }
     }
 
     fn hold_arrived(&mut self) {

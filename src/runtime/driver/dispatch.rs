@@ -66,7 +66,7 @@ impl Driver {
     }
 
     fn propose_all(&mut self, now: Time) {
-        if self.holds_commands() || !self.history.is_verified() {
+        if self.holds_commands() || self.scheduler.holds_commands() || !self.history.is_verified() {
             return;
         }
 

@@ -189,6 +189,8 @@ impl Driver {
                 WorkerEvent::SyncBegan { head, state_bytes } => {
                     self.on_sync_began(&head, state_bytes);
                 }
+                WorkerEvent::Schedule(schedule) => self.on_schedule(schedule),
+                WorkerEvent::Timer(timer) => self.scheduler.on_timer_command(timer),
                 WorkerEvent::Synced => self.on_synced(now),
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),

@@ -36,6 +36,7 @@ mod records;
 mod refusals;
 mod repair;
 mod returning_clients;
+mod scheduler;
 mod send;
 mod shared_links;
 #[cfg(feature = "sim")]
@@ -88,6 +89,7 @@ use crate::runtime::driver::reconfigure::Changes;
 use crate::runtime::driver::records::RecordSchedule;
 use crate::runtime::driver::refusals::Refusal;
 use crate::runtime::driver::repair::Repair;
+use crate::runtime::driver::scheduler::Scheduler;
 use crate::runtime::driver::snapshot_state::Snapshots;
 use crate::runtime::driver::snapshot_turns::Turns;
 use crate::runtime::driver::timing::Timing;
@@ -137,6 +139,7 @@ pub(crate) struct Driver {
     worker_events: Inbox<WorkerEvent>,
     apply_tx: ApplySender,
     approvals: Approvals,
+    scheduler: Scheduler,
     queue: Queue,
     reads: Reads,
     quorum_reads: QuorumReads,
@@ -363,6 +366,7 @@ impl Driver {
         self.tend_audit(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);
+        self.tend_scheduler(now);
 
         // A commit or a leader change may unblock queued requests.
         while self.stop.is_none() {

@@ -130,9 +130,7 @@ impl Driver {
             at_latest(at);
         }
 
-        if let Some(at) = self.changes.due() {
-            at_latest(at);
-        }
+        self.changes.due().into_iter().chain(self.scheduler.wake_at()).for_each(&mut at_latest);
 
         if let Some(at) = self.snapshots_wake_at(now) {
             at_latest(at);

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::durable::Durable;
-use paxos_core::ids::{Epoch, ReplicaId, Slot};
+use paxos_core::ids::{Epoch, LogClock, ReplicaId, Slot};
 use paxos_core::membership::Change;
 use paxos_core::output::LoadTicket;
 use paxos_core::port::{DiskSpace, Loaded, SnapshotReader, StorageError};
@@ -36,9 +36,10 @@ use crate::runtime::snapshot::send::Wanted;
 use crate::runtime::snapshot::status::SnapshotInfo;
 use crate::runtime::snapshot::view::{View, ViewReply, ViewRequest};
 use crate::runtime::status::Changed;
+use crate::runtime::wire::payload::Payload;
 use crate::types::error::{
-    ClientError, MakeSnapshotError, ReconfigureError, StopReason, StreamEnd, TransferError,
-    TrimLogError,
+    ClientError, MakeSnapshotError, ReconfigureError, Rejection, StopReason, StreamEnd,
+    TransferError, TrimLogError,
 };
 use crate::types::machine::{SnapshotStream, StateDigest};
 
@@ -76,6 +77,8 @@ pub(crate) enum ApplyMsg {
     Record {
         is_idle: bool,
     },
+    /// Requests the command of the state's timer.
+    Timer,
     /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
     Copy(Box<CopyJob>),
@@ -88,6 +91,31 @@ impl ApplyMsg {
     fn is_bookkeeping(&self) -> bool {
         matches!(self, Self::Register(..) | Self::SentTo(..) | Self::Proposed(..))
     }
+}
+
+/// The entries that a state wants in the log without a client.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Schedule {
+    pub(crate) timer: Option<LogClock>,
+    pub(crate) step: Option<ScheduledStep>,
+}
+
+/// The next step of a migration.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct ScheduledStep {
+    pub(crate) rows: u16,
+    pub(crate) adds_data: bool,
+    /// Whether the last one has stopped at a row.
+    pub(crate) is_blocked: bool,
+}
+
+/// The timer of the state after `slot`.
+#[derive(Debug)]
+pub(crate) struct TimerCommand {
+    pub(crate) slot: Slot,
+    pub(crate) due: LogClock,
+    /// The command, or why a client could not send it now.
+    pub(crate) payload: Result<Payload, Rejection>,
 }
 
 /// A request from a handle to the driver. It gets no reply if the driver stops first.
@@ -142,6 +170,10 @@ pub(crate) enum WorkerEvent {
     },
     /// The state is durable through the slot of that head.
     Synced,
+    /// What the state wants in the log has changed.
+    Schedule(Schedule),
+    /// The apply task's reply to [`ApplyMsg::Timer`].
+    Timer(Option<Box<TimerCommand>>),
     /// A result from the snapshot thread.
     Snapshot(SnapshotEvent),
     /// The state machine now includes this snapshot.

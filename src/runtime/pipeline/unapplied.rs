@@ -1,6 +1,6 @@
-//! The commands in the log that deduplication kept from the state machine.
+//! The commands in the log that deduplication kept from the state machine, and those that returned an error.
 //!
-//! The apply task records them, and [`crate::CommandStream`] leaves them out. They are rare: most
+//! The apply task records them, and [`crate::CommandStream`] leaves them out or marks them. They are rare: most
 //! slots have no entry and cost the apply task nothing.
 //!
 //! # Invariants
@@ -24,12 +24,18 @@ struct Record {
     /// The last slot that was trimmed from the log or restored from a snapshot.
     forgotten: Slot,
     positions: BTreeMap<Slot, Vec<usize>>,
+    /// The positions of errors among the replies of each slot.
+    errors: BTreeMap<Slot, Vec<usize>>,
 }
 
 impl Unapplied {
     /// Creates the record of a node that replays its log after `restored`.
     pub(crate) fn new(restored: Slot) -> Self {
-        Self(Mutex::new(Record { forgotten: restored, positions: BTreeMap::new() }))
+        Self(Mutex::new(Record {
+            forgotten: restored,
+            positions: BTreeMap::new(),
+            errors: BTreeMap::new(),
+        }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Record> {
@@ -47,12 +53,20 @@ impl Unapplied {
         }
     }
 
+    #[inline]
+    pub(crate) fn record_errors(&self, slot: Slot, positions: Vec<usize>) {
+        if !positions.is_empty() {
+            self.lock().errors.insert(slot, positions);
+        }
+    }
+
     /// Drops the entries up to and including `slot`.
     pub(crate) fn forget_through(&self, slot: Slot) {
         let mut record = self.lock();
         if slot > record.forgotten {
             record.forgotten = slot;
             record.positions = record.positions.split_off(&slot.next());
+            record.errors = record.errors.split_off(&slot.next());
         }
     }
 
@@ -61,13 +75,13 @@ impl Unapplied {
         self.lock().forgotten.next()
     }
 
-    /// Returns the ascending positions of an applied slot's unapplied commands.
-    pub(crate) fn positions(&self, slot: Slot) -> Result<Vec<usize>, StreamEnd> {
+    /// Returns the ascending positions of an applied slot's unapplied commands, and of its errors.
+    pub(crate) fn positions(&self, slot: Slot) -> Result<[Vec<usize>; 2], StreamEnd> {
         let record = self.lock();
         if slot <= record.forgotten {
             return Err(StreamEnd::Trimmed { first: record.forgotten.next() });
         }
-        Ok(record.positions.get(&slot).cloned().unwrap_or_default())
+        Ok([&record.positions, &record.errors].map(|of| of.get(&slot).cloned().unwrap_or_default()))
     }
 }
 
@@ -90,6 +104,6 @@ mod tests {
 
         let trimmed = StreamEnd::Trimmed { first: Slot::new(5) };
         let found = [4, 5, 6].map(|slot| unapplied.positions(Slot::new(slot)));
-        assert_eq!(found, [Err(trimmed), Ok(vec![1, 3]), Ok(vec![])]);
+        assert_eq!(found, [Err(trimmed), Ok([vec![1, 3], vec![]]), Ok([vec![], vec![]])]);
     }
 }

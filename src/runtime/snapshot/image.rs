@@ -169,21 +169,22 @@ impl HeadReader {
         Self { meta: meta.clone(), held: BytesMut::new(), fixed: None }
     }
 
-    /// Consumes the next bytes of the image.
-    pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
+    /// Consumes the next bytes of the image, and returns those that are the state machine's.
+    pub(crate) fn feed<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
         if self.fixed.is_none() {
             let taken = bytes.len().min(HEAD_LEN - self.held.len());
             self.held.extend_from_slice(&bytes[..taken]);
             bytes = &bytes[taken..];
             if self.held.len() < HEAD_LEN {
-                return;
+                return &[];
             }
             self.fixed = Some(fixed_part(self.held.split(), &self.meta));
         }
 
-        if let Some(Ok((_, len))) = self.fixed {
-            self.held.extend_from_slice(&bytes[..bytes.len().min(len - self.held.len())]);
-        }
+        let Some(Ok((_, len))) = self.fixed else { return &[] };
+        let (head, state) = bytes.split_at(bytes.len().min(len - self.held.len()));
+        self.held.extend_from_slice(head);
+        state
     }
 
     /// Returns the head. Call it after feeding the whole image.

@@ -21,6 +21,7 @@ mod records;
 mod repair;
 mod replies;
 mod rerun;
+mod schedule;
 mod sync;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +41,8 @@ pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
 use self::memory::StateMemory;
 use crate::base::audit::Marker;
-use crate::runtime::mailbox::{ApplyReceiver, SlotDigest, WorkerEvent};
+use crate::base::migration_step;
+use crate::runtime::mailbox::{ApplyReceiver, Schedule, SlotDigest, WorkerEvent};
 use crate::runtime::pipeline::session::RequestPosition;
 use crate::runtime::shared::Shared;
 use crate::runtime::snapshot::mark::Mark;
@@ -49,6 +51,9 @@ use crate::runtime::worker::dedup::{Dedup, Disposition, SessionState, Unsupporte
 use crate::types::codec::CommandCodec;
 use crate::types::error::{StopReason, panic_message};
 use crate::types::machine::{Batch, StateMachine};
+
+/// In a backlog, the state is asked for its timer after every so many slots.
+const SCHEDULE_SLOTS: u64 = 16;
 
 /// Called with the session table after each slot.
 pub(crate) type SessionObserver = Box<dyn FnMut(Slot, &SessionTable) + Send>;
@@ -66,7 +71,7 @@ pub(crate) struct Applier<M: StateMachine> {
     pub(crate) dedup: Dedup,
     /// Used only by the simulator.
     pub(crate) observer: Option<SessionObserver>,
-    codec: Arc<dyn CommandCodec<M::Command>>,
+    pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
     client: ClientId,
     applied: Slot,
     /// The last skipped slot that the state machine has not been told about.
@@ -80,6 +85,9 @@ pub(crate) struct Applier<M: StateMachine> {
     /// The slot of the record that the replay is checked against, or zero.
     recorded_slot: Slot,
     memory: StateMemory,
+    /// What the driver was last told that the state wants.
+    schedule: Schedule,
+    has_timer_failed: bool,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -119,6 +127,8 @@ impl<M: StateMachine> Applier<M> {
             finished: Vec::new(),
             auditee: None,
             recorded_slot: Slot::ZERO,
+            schedule: Schedule::default(),
+            has_timer_failed: false,
         }
     }
 
@@ -142,6 +152,7 @@ impl<M: StateMachine> Applier<M> {
         if self.applied > Slot::ZERO {
             Box::pin(self.measure_state()).await;
         }
+        self.report_schedule();
 
         while !self.inbox.ended {
             // A sync may have ended during a query.
@@ -188,6 +199,7 @@ impl<M: StateMachine> Applier<M> {
                 Work::Image { above } => self.send_image(above).await?,
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
                 Work::Measure => Box::pin(self.measure_state()).await,
+                Work::Timer => self.send_timer_command(),
                 Work::Sync => self.begin_sync()?,
                 Work::Synced(slot, result) => Box::pin(self.on_synced(slot, result)).await?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
@@ -200,6 +212,10 @@ impl<M: StateMachine> Applier<M> {
                 self.answer_reads().await?;
             }
 
+            // The backlog of a busy node may never end.
+            if self.inbox.work.is_empty() || self.applied.number().is_multiple_of(SCHEDULE_SLOTS) {
+                self.report_schedule();
+            }
             if !self.inbox.work.is_empty() {
                 // Under load, the backlog of an asynchronous state machine may never end.
                 if self.inbox.shared.events.receiver_count() > 0 {
@@ -311,6 +327,10 @@ impl<M: StateMachine> Applier<M> {
             return Ok(());
         }
 
+        if let Some(rows) = migration_step::decode(batch) {
+            return Box::pin(self.apply_step(slot, batch.clock(), rows)).await;
+        }
+
         let mut commands = Vec::with_capacity(batch.commands().len());
         // The number of commands in each group.
         let mut groups = Vec::new();
@@ -350,6 +370,9 @@ impl<M: StateMachine> Applier<M> {
             let what = format!("{} replies to {count} commands", replies.len());
             return Err(StopReason::Apply { slot, what });
         }
+
+        let errors = replies.iter().enumerate().filter(|(_, reply)| M::is_error_reply(reply));
+        self.inbox.shared.unapplied.record_errors(slot, errors.map(|(index, _)| index).collect());
 
         // Publish the slot first, so that a client that gets a reply sees it as applied.
         self.inbox.shared.set_applied(slot);

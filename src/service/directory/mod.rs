@@ -23,6 +23,7 @@ pub(super) mod credentials;
 pub(super) mod lineage_store;
 pub(super) mod opened;
 pub(super) mod state_dir;
+pub(super) mod stopped;
 pub(super) mod storage;
 
 use std::io::{self, ErrorKind, Write as _};

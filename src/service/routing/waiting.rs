@@ -9,7 +9,7 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures::future::ready;
+use futures::future::{BoxFuture, OptionFuture, ready};
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use paxos_core::pacing::Backoff;
 use serde::Serialize;
@@ -182,7 +182,8 @@ impl<A: AppType> Group<A> {
     /// Waits until `check` returns a value for the local replica's state.
     ///
     /// The first check is linearizable. Further ones follow commands, and one may cover many, so a
-    /// condition that holds only briefly can be missed. An `App` waits while `check` runs.
+    /// condition that holds only briefly can be missed. An `App` waits while `check` runs. With
+    /// tables, it runs again only after a command has written to one that it read.
     ///
     /// It has no timeout, and continues through elections, snapshots and repairs. It uses no CPU
     /// while no command arrives. Cancel safe.
@@ -233,16 +234,21 @@ impl<A: AppType> Group<A> {
     ) -> Changes<T> {
         let target = Arc::clone(&self.target);
         let read = Arc::new(Mutex::new(read));
-        let read =
-            move |state: &A::State| read.lock().unwrap_or_else(PoisonError::into_inner)(state);
+        let read = move |state: &A::State| {
+            let value = read.lock().unwrap_or_else(PoisonError::into_inner)(state);
+            (value, A::changed(state))
+        };
 
-        Changes::new(stream::try_unfold(Cursor::Start, move |cursor| {
+        Changes::new(stream::try_unfold((Cursor::Start, None), move |(cursor, changed)| {
             let target = Arc::clone(&target);
             let read = read.clone();
             async move {
+                OptionFuture::<BoxFuture<'static, ()>>::from(changed).await;
                 let floor = cursor.wait(|version| target.reach_locally(version)).await;
-                let value = retry(|| target.read_versioned(floor, read.clone())).await?;
-                Ok(Some(Cursor::after(value)))
+
+                let read = retry(|| target.read_versioned(floor, read.clone())).await?;
+                let ((value, changed), cursor) = Cursor::after(read);
+                Ok(Some((value, (cursor, changed))))
             }
         }))
     }

@@ -8,6 +8,7 @@
 #![expect(clippy::big_endian_bytes, reason = "only big-endian numbers sort as their bytes do")]
 
 mod amount;
+mod borrowed;
 mod reader;
 mod timestamp;
 mod writer;
@@ -16,7 +17,8 @@ use serde::de::value::Error;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::amount::{Amount, ParseAmountError};
-pub(super) use self::reader::decode;
+pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
+pub(super) use self::reader::{decode, decode_start, describe};
 pub use self::timestamp::Timestamp;
 pub(super) use self::writer::append;
 
@@ -35,6 +37,8 @@ const MINUS_ONE: u8 = 0x1f;
 const ZERO: u8 = 0x20;
 /// Sorts after every continuation of a key. In a string it follows each zero byte.
 pub(super) const PAST: u8 = 0xff;
+/// The bytes after the last character of a string.
+pub(super) const TEXT_END_BYTES: usize = 2;
 const SIGN: u64 = 1 << 63;
 
 /// The key of a [`Table`](super::Table): a number, string, byte string, option, sequence, tuple,
@@ -48,7 +52,7 @@ pub trait Key: Ord + Serialize + DeserializeOwned + 'static {}
 
 impl<K: Ord + Serialize + DeserializeOwned + 'static> Key for K {}
 
-/// A type that stands for the key `K`: `K` itself, or `str` for `String`.
+/// A type that stands for the key `K`: `K` itself, `str` for `String`, or a [`Borrowed`] tuple.
 pub trait AsKey<K>: Serialize {}
 
 impl<K: Key> AsKey<K> for K {}

@@ -1,19 +1,43 @@
 //! Deserializes a key.
 
-use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor};
+use ciborium::Value;
+use serde::de::{
+    self, Deserialize as _, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor,
+};
 
 use super::{
     BYTES, END, Error, FALSE, FLOAT, MINUS_ONE, NULL, SEQUENCE, SIGN, SOME, TEXT, TRUE, VARIANT,
     ZERO,
 };
 
+use crate::types::codec::cbor::json;
+
 type Name = &'static str;
+
+/// The most levels of sequences in a key that is shown without its type.
+const NESTING_MAX: usize = 64;
 
 /// Decodes all of `bytes`.
 pub(crate) fn decode<K: DeserializeOwned>(bytes: &[u8]) -> Result<K, Error> {
     let mut reader = Reader(bytes);
     let key = K::deserialize(&mut reader)?;
     if reader.0.is_empty() { Ok(key) } else { Err(other_type()) }
+}
+
+/// Decodes a key from the start of `bytes`.
+pub(crate) fn decode_start<K: DeserializeOwned>(bytes: &[u8]) -> Result<K, Error> {
+    K::deserialize(&mut Reader(bytes))
+}
+
+/// Shows a key without its type. The bytes do not tell where a tuple, a struct or a variant ends, so
+/// their elements form one list, in which a variant is its position.
+pub(crate) fn describe(bytes: &[u8]) -> serde_json::Value {
+    let mut reader = Reader(bytes);
+    match reader.untyped_elements(NESTING_MAX) {
+        Ok(mut elements) if elements.len() == 1 => json::of_value(&elements.remove(0)),
+        Ok(elements) => json::of_value(&Value::Array(elements)),
+        Err(_) => json::of_bytes(bytes),
+    }
 }
 
 fn other_type() -> Error {
@@ -38,6 +62,23 @@ impl Reader<'_> {
         let start = N.checked_sub(len.into()).ok_or_else(other_type)?;
         bytes[start..].copy_from_slice(self.0.split_off(..N - start).ok_or_else(other_type)?);
         Ok(bytes)
+    }
+
+    /// Reads up to the end of the bytes or of the current sequence.
+    fn untyped_elements(&mut self, levels: usize) -> Result<Vec<Value>, Error> {
+        let mut elements = Vec::new();
+        while !self.0.is_empty() && !self.accept(END) {
+            if self.accept(SEQUENCE) {
+                let levels = levels.checked_sub(1).ok_or_else(other_type)?;
+                elements.push(Value::Array(self.untyped_elements(levels)?));
+            } else if self.accept(VARIANT) {
+                let position = u32::deserialize(&mut *self)?;
+                elements.push(Value::Map(vec![("variant".into(), position.into())]));
+            } else if !self.accept(SOME) {
+                elements.push(Value::deserialize(&mut *self)?);
+            }
+        }
+        Ok(elements)
     }
 
     fn string(&mut self) -> Result<Vec<u8>, Error> {

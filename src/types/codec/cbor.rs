@@ -12,6 +12,7 @@ pub(crate) mod fields;
 mod fingerprint;
 mod inspect;
 pub(crate) mod item;
+pub(crate) mod json;
 pub(crate) mod loss;
 mod outline;
 mod reader;

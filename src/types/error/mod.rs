@@ -216,12 +216,20 @@ pub enum TokenError {
 pub struct Incompatibility {
     /// Names the fields or the variant, or says why the command does not decode.
     pub what: String,
-    /// The members that lack them.
+    /// The members that lack them. Empty for a query, which only one node has seen.
     pub members: Vec<ReplicaId>,
 }
 
 impl fmt::Display for Incompatibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.members.is_empty() {
+            return write!(
+                f,
+                "the node's release does not support the query: {}; retry when it runs one that does",
+                self.what
+            );
+        }
+
         let members: Vec<_> = self.members.iter().map(ReplicaId::to_string).collect();
         write!(
             f,

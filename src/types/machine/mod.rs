@@ -132,6 +132,12 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// Returns the log time at which the state next wants a command, and that command. Called after
+    /// every batch, so it should be cheap. It works as `App::next_timer` does.
+    fn next_timer(&self) -> Option<(LogClock, Self::Command)> {
+        None
+    }
+
     /// Estimates the memory that the state takes, including its collections' overhead. Called after
     /// every batch, so keep a running total. Replicas need not agree on it.
     ///
@@ -242,6 +248,32 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a reply says that its command has changed nothing.
+    #[doc(hidden)]
+    fn is_error_reply(_reply: &Self::Reply) -> bool
+    where
+        Self: Sized,
+    {
+        false
+    }
+
+    /// Describes the migration that wants a step.
+    #[doc(hidden)]
+    fn pending_migration(&self) -> Option<MigrationStatus> {
+        None
+    }
+
+    /// Takes a step over this many rows, as the content of a slot.
+    #[doc(hidden)]
+    fn apply_migration_step(
+        &mut self,
+        _slot: Slot,
+        _clock: LogClock,
+        _rows: u16,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Returns why this machine must stop if its log shows that other replicas run an `App`.
     #[doc(hidden)]
     fn objection_to_apps(&self) -> Option<&'static str> {
@@ -345,6 +377,18 @@ pub trait StateMachine: Send + Sync + 'static {
     ) -> Result<(), SnapshotError> {
         self.restore(slot, from).await
     }
+}
+
+/// A migration that has not ended.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct MigrationStatus {
+    pub(crate) progress: String,
+    /// The number of rows for the next step.
+    pub(crate) step_rows: u16,
+    pub(crate) adds_data: bool,
+    /// Why the last step has stopped at a row.
+    pub(crate) obstacle: Option<String>,
 }
 
 /// Why a query that ran beside the apply task has no answer.

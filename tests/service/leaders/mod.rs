@@ -1,4 +1,5 @@
-//! Tasks that run on the leader.
+//! Tasks and timers that run on the leader.
 
 mod handovers;
 mod tasks;
+mod timers;

@@ -1,6 +1,7 @@
 //! The `TableApp` trait: its keys, its file, changes between releases, and whole clusters.
 
 mod cluster;
+mod indexes;
 mod inputs;
 mod keys;
 mod map;
@@ -8,6 +9,7 @@ mod model;
 mod rare_rows;
 mod releases;
 mod replays;
+mod shop;
 mod simulation;
 mod storage;
 mod survivors;

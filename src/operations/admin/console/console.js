@@ -116,7 +116,7 @@ function isUp(member) {
 function tolerance({ tolerates, members }) {
   if (tolerates === null) return { text: "Quorum lost", tone: "bad" };
   if (tolerates > 0) return { text: count(tolerates, "failure") };
-  return { text: "No failure", tone: members.length > 1 ? "warning" : undefined };
+  return { text: "No further failure", tone: members.length > 1 ? "warning" : undefined };
 }
 
 /** @param {Survey} survey @returns {Value} */
@@ -149,7 +149,7 @@ function problems({ members }) {
   const merged = new Map();
   for (const { id, silence, report } of members) {
     const remedy = "start it or check its network. If it is gone for good, replace it";
-    const silent = { name: "no_answer", severity: "unready", cause: `it does not answer: ${silence}`, remedy };
+    const silent = { name: "no_answer", severity: "unready", cause: silence, remedy };
     for (const problem of silence === null ? (report?.health.problems ?? []) : [silent]) {
       const key = JSON.stringify(problem);
       merged.set(key, { problem, ids: [...(merged.get(key)?.ids ?? []), id] });
@@ -191,7 +191,7 @@ function condition({ silence, report, is_connected }) {
 function links({ id, report }, { members }) {
   if (!report || members.length === 1) return UNKNOWN;
   const missing = members.map((other) => other.id).filter((other) => other !== id && !report.status.connected.includes(other));
-  return missing.length === 0 ? { text: "All up" } : { text: `Down to ${missing.join(", ")}`, tone: "warning" };
+  return missing.length === 0 ? { text: "All up" } : { text: `No link to ${missing.join(", ")}`, tone: "warning" };
 }
 
 /** @param {Member} member @param {Survey} survey @returns {Value[]} */

@@ -42,6 +42,7 @@ pub(super) enum Work {
     },
     Sync,
     Measure,
+    Timer,
     Record {
         is_idle: bool,
     },
@@ -190,6 +191,7 @@ impl ApplyInbox {
                     self.wake |= wake;
                 }
                 ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
+                ApplyMsg::Timer => self.work.push_back(Work::Timer),
                 ApplyMsg::Sync => self.work.push_back(Work::Sync),
                 ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
                 ApplyMsg::Record { is_idle } => self.work.push_back(Work::Record { is_idle }),

@@ -22,9 +22,12 @@ fn is_part_of_copy(work: &Work) -> bool {
     match work {
         Work::Copy(job) => !matches!(**job, CopyJob::OpenViews { .. }),
         Work::Synced(..) | Work::Restore(..) => true,
-        Work::Value(..) | Work::Image { .. } | Work::Sync | Work::Measure | Work::Record { .. } => {
-            false
-        }
+        Work::Value(..)
+        | Work::Image { .. }
+        | Work::Sync
+        | Work::Measure
+        | Work::Timer
+        | Work::Record { .. } => false,
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Only this folder is generic. The rest of the simulator sees a [`Program`].
 
+#[cfg(feature = "tables")]
+mod derived;
 mod on_disk;
 #[cfg(feature = "tables")]
 mod sized;
@@ -90,6 +92,15 @@ pub(crate) struct Command {
     pub(crate) bytes: Vec<u8>,
 }
 
+/// An entry of a history, for the reference copy.
+#[derive(Clone, Copy)]
+pub(crate) enum Replayed<'a> {
+    Command(&'a [u8]),
+    Timer,
+    #[cfg_attr(not(feature = "tables"), expect(dead_code, reason = "only tables migrate"))]
+    Step(u16),
+}
+
 /// The digests of the reference copy's reply to a command, and of its state afterwards.
 #[derive(Clone, Copy)]
 pub(crate) struct Expected {
@@ -119,7 +130,7 @@ pub(crate) trait Program: Send + Sync {
     fn draw(&self, rng: &mut Rng) -> Option<Vec<u8>>;
 
     /// Applies commands to a new reference copy.
-    fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected>;
+    fn replay(&self, commands: &[(Context, Replayed<'_>)]) -> Vec<Expected>;
 
     /// Returns the level of the old release. That of the new one is one higher.
     fn level(&self) -> u32;
@@ -216,11 +227,18 @@ impl<A: App> Program for AppProgram<A> {
         (self.workload)(rng).as_ref().map(encode)
     }
 
-    fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected> {
+    fn replay(&self, commands: &[(Context, Replayed<'_>)]) -> Vec<Expected> {
         let mut state = (self.make)();
-        let apply = |(cx, bytes): &(Context, &[u8])| {
-            let reply = state.apply(cx, decode(bytes));
-            Expected { reply: digest(&reply) as u64, state: state_digest(&state) as u64 }
+        let apply = |(cx, entry): &(Context, Replayed<'_>)| {
+            let command = match entry {
+                Replayed::Command(bytes) => Some(decode(bytes)),
+                Replayed::Timer | Replayed::Step(_) => {
+                    state.next_timer().map(|(_, command)| command)
+                }
+            };
+            let reply = command.map(|command| state.apply(cx, command));
+            let reply = reply.as_ref().map_or(0, digest);
+            Expected { reply: reply as u64, state: state_digest(&state) as u64 }
         };
         commands.iter().map(apply).collect()
     }

@@ -12,7 +12,7 @@ use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::tracked::{Look, Sample, Tracked, Write};
 use super::{LARGE_STATE_BYTES, StateSize};
-use crate::app::{App, Context, Query as _, image};
+use crate::app::{App, Context, Query as _, due_clock, image};
 use crate::service::StateDir;
 use crate::sim::digest_of;
 use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
@@ -106,6 +106,10 @@ impl<A: App> StateMachine for OnDisk<A> {
 
     async fn query(&self, (): ()) -> Sample {
         Look.answer(&self.state)
+    }
+
+    fn next_timer(&self) -> Option<(LogClock, Self::Command)> {
+        self.state.next_timer().map(|(due, write)| (due_clock(due), write))
     }
 
     fn level(&self) -> u32 {

@@ -1,27 +1,41 @@
 //! Runs a [`TableApp`], with the record of its history and rows of all sizes in further tables.
 
 use core::marker::PhantomData;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 
-use super::sized;
 use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
+use super::{Replayed, derived, sized};
 use crate::app::{Context, Query};
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
 use crate::settings::Settings;
 use crate::sim::app::digest;
-use crate::sim::cluster::checks::recorder::{self, Head};
+use crate::sim::cluster::checks::recorder::{self, Head, STEP};
 use crate::sim::digest_of;
-use crate::tables::{AnyTable, Table, TableApp, Tables, Transaction, View};
+use crate::tables::migration::PROGRESS;
+use crate::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View};
 use crate::types::error::ClientError;
 
 /// One row, with the history and the number of injected divergences.
 const RECORD: Table<u8, (Head, u64)> = Table::new("paxos-simulator");
 
 struct Tracked<A>(PhantomData<A>);
+
+impl<A: TableApp> Tracked<A> {
+    const OWN_MIGRATION: &'static dyn Migration = &derived::migration(A::LEVEL + 1);
+
+    /// Adds an entry to the history, and returns that with the number of injected divergences.
+    fn record(tx: &mut Transaction, cx: &Context, id: String) -> (Head, u64) {
+        let (head, corruption) = tx.get(RECORD, &0_u8).unwrap_or_default();
+        let record = (recorder::extend(head, id, *cx), corruption + tracked::take_corruption());
+        tx.insert(RECORD, &0_u8, &record);
+        record
+    }
+}
 
 impl<A: TableApp> TableApp for Tracked<A> {
     type Command = Write<A::Command>;
@@ -35,14 +49,31 @@ impl<A: TableApp> TableApp for Tracked<A> {
 
     fn apply(tx: &mut Transaction, cx: &Context, write: Self::Command) -> Result<Self::Reply, ()> {
         let cx = cx.with_level(cx.level().min(A::LEVEL));
-        let (head, corruption) = tx.get(RECORD, &0_u8).unwrap_or_default();
-        let head = recorder::extend(head, write.id, cx);
-        let corruption = corruption + tracked::take_corruption();
-        tx.insert(RECORD, &0_u8, &(head, corruption));
+        write.check_timer(&cx, || A::next_timer(tx));
+        let (head, corruption) = Self::record(tx, &cx, write.id);
         sized::write(tx, digest_of(&head));
+        derived::write(tx, Self::OWN_MIGRATION, digest_of(&head));
 
         let of_app = tx.attempt(|tx| A::apply(tx, &cx, write.command));
         Ok(Reply { sample: Sample { head, digest: digest(&of_app) as u64, corruption }, of_app })
+    }
+
+    fn next_timer(view: &View) -> Option<(SystemTime, Self::Command)> {
+        Write::of_timer(A::next_timer(view))
+    }
+
+    fn migration_step(tx: &mut Transaction, cx: &Context, rows: u16) -> Result<(), String> {
+        Self::record(tx, &cx.with_level(cx.level().min(A::LEVEL)), format!("{STEP}{rows}"));
+        tx.migrate(rows)
+    }
+
+    fn indexes() -> Vec<&'static dyn AnyIndex> {
+        A::indexes().into_iter().chain(derived::indexes()).collect()
+    }
+
+    fn migrations() -> Vec<&'static dyn Migration> {
+        let own = (tracked::release() > 0).then_some(Self::OWN_MIGRATION);
+        A::migrations().into_iter().chain(own).collect()
     }
 
     fn adds_data(write: &Self::Command) -> bool {
@@ -65,6 +96,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
         let mut tables = A::tables();
         tables.push(&RECORD);
         tables.extend(sized::TABLES);
+        tables.extend(derived::TABLES);
         tables
     }
 }
@@ -74,7 +106,10 @@ impl Query<View> for Look {
 
     fn answer(self, view: &View) -> Sample {
         let (head, corruption) = view.get(RECORD, &0_u8).unwrap_or_default();
-        let own = view.digest(&[&RECORD]).wrapping_add(view.digest(&sized::TABLES));
+        let own = view.digest(
+            &[&[&RECORD as &dyn AnyTable, &PROGRESS][..], &sized::TABLES, &derived::TABLES]
+                .concat(),
+        );
         let digest = view.scanned_digest().wrapping_sub(own);
         Sample { head, digest: digest as u64, corruption }
     }
@@ -128,11 +163,24 @@ impl<A: TableApp> Program for TableProgram<A> {
         (self.workload)(rng).as_ref().map(encode)
     }
 
-    fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected> {
+    fn replay(&self, commands: &[(Context, Replayed<'_>)]) -> Vec<Expected> {
         let mut tx = Transaction::new::<A>();
-        let apply = |(cx, bytes): &(Context, &[u8])| {
-            let reply = tx.attempt(|tx| A::apply(tx, cx, decode(bytes)));
-            Expected { reply: digest(&reply) as u64, state: tx.digest(&A::tables()) as u64 }
+        let apply = |(cx, entry): &(Context, Replayed<'_>)| {
+            let command = match entry {
+                Replayed::Command(bytes) => Some(decode(bytes)),
+                Replayed::Timer => A::next_timer(&tx).map(|(_, command)| command),
+                Replayed::Step(_) => None,
+            };
+            tx.enter(cx);
+            if let Replayed::Step(rows) = entry {
+                tx.migrate(*rows).expect("the reference panics at a row that it cannot pass");
+            }
+
+            let reply = command.map(|command| tx.attempt(|tx| A::apply(tx, cx, command)));
+            Expected {
+                reply: reply.as_ref().map_or(0, digest) as u64,
+                state: tx.digest(&A::tables()) as u64,
+            }
         };
         commands.iter().map(apply).collect()
     }

@@ -2,13 +2,14 @@
 
 use core::cell::Cell;
 use core::future::{Ready, ready};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, Context, Query};
 use crate::service::{HostService, Leading};
 use crate::sim::app::{digest, state_digest};
-use crate::sim::cluster::checks::recorder::{self, Head};
+use crate::sim::cluster::checks::recorder::{self, Head, TIMER};
 use crate::sim::cluster::world::Process;
 use crate::types::machine::StateDigest;
 
@@ -57,6 +58,19 @@ pub(super) struct Write<C> {
     pub(super) command: C,
 }
 
+impl<C: Serialize> Write<C> {
+    pub(super) fn of_timer(timer: Option<(SystemTime, C)>) -> Option<(SystemTime, Self)> {
+        timer.map(|(due, command)| (due, Self { id: TIMER.to_owned(), command }))
+    }
+
+    /// Panics if this is a timer's command, and the state does not want it now. Rule W1.
+    pub(super) fn check_timer(&self, cx: &Context, next: impl FnOnce() -> Option<(SystemTime, C)>) {
+        let is_wanted =
+            |(due, command)| due <= cx.now() && digest(&command) == digest(&self.command);
+        assert!(self.id != TIMER || next().is_some_and(is_wanted), "a timer fired early, or twice");
+    }
+}
+
 #[derive(Deserialize, Serialize)]
 pub(super) struct Reply<R> {
     pub(super) sample: Sample,
@@ -102,11 +116,16 @@ impl<A: App> App for Tracked<A> {
 
     fn apply(&mut self, cx: &Context, write: Self::Command) -> Self::Reply {
         let cx = cx.with_level(cx.level().min(self.app.level()));
+        write.check_timer(&cx, || self.app.next_timer());
         self.head = recorder::extend(self.head, write.id, cx);
         self.corruption += take_corruption();
 
         let of_app = self.app.apply(&cx, write.command);
         Reply { sample: self.sample(digest(&of_app)), of_app }
+    }
+
+    fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
+        Write::of_timer(self.app.next_timer())
     }
 
     fn level(&self) -> u32 {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{ClusterId, GroupId};
 
-use super::recorder::Head;
+use super::recorder::{Head, STEP, TIMER};
 use crate::sim::Rng;
-use crate::sim::cluster::app::{Command, Program, Sample};
+use crate::sim::cluster::app::{Command, Program, Replayed, Sample};
 use crate::sim::cluster::outcome::{Broken, Check};
 
 /// For each group, the writes that a copy of the data must include.
@@ -149,11 +149,24 @@ impl History {
         }
     }
 
+    fn replayed(&self, id: &str) -> Replayed<'_> {
+        match id.strip_prefix(STEP) {
+            Some(rows) => {
+                Replayed::Step(rows.parse().expect("the id of a step ends with a number"))
+            }
+            None if id == TIMER => Replayed::Timer,
+            None => Replayed::Command(&self.commands[id].1),
+        }
+    }
+
     /// Checks that no command was applied twice, in another group, or after its rejection.
     pub(crate) fn check_commands(&self) -> Result<(), Broken> {
         for (&(cluster, group), timeline) in &self.timelines {
             let mut ids = BTreeSet::new();
             for entry in timeline.newest().entries() {
+                if !matches!(self.replayed(&entry.id), Replayed::Command(_)) {
+                    continue;
+                }
                 let class = if !ids.insert(entry.id.clone()) {
                     "a command was applied twice"
                 } else if self.commands[&entry.id].0 != group {
@@ -183,10 +196,8 @@ impl History {
             if !expected.contains_key(&sample.head) {
                 let mut entries: Vec<_> = sample.head.entries().collect();
                 entries.reverse();
-                let commands: Vec<_> = entries
-                    .iter()
-                    .map(|entry| (entry.cx, &self.commands[&entry.id].1[..]))
-                    .collect();
+                let commands: Vec<_> =
+                    entries.iter().map(|entry| (entry.cx, self.replayed(&entry.id))).collect();
                 expected
                     .extend(entries.iter().map(|entry| entry.head).zip(program.replay(&commands)));
             }

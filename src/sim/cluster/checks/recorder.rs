@@ -19,6 +19,11 @@ use crate::sim::digest_of;
 )]
 pub(crate) struct Head(u64);
 
+/// The id of every timer's command.
+pub(crate) const TIMER: &str = "timer";
+/// Begins the id of a migration's step, which ends with its number of rows.
+pub(crate) const STEP: &str = "step-";
+
 /// One applied command.
 pub(crate) struct Entry {
     pub(crate) head: Head,

@@ -113,6 +113,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "state_not_compared"
         | "link_refused"
         | "overloaded"
+        | "migrating"
         | "state_pauses" => &[],
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],

@@ -1,0 +1,310 @@
+//! Has the leader propose what the state wants: the commands of timers, and the steps of migrations.
+//! Rules W1 to W4.
+//!
+//! # Invariants
+//!
+//! - A timer's command is proposed only in the slot after the state that named it, and never again.
+//! - Other commands wait for a timer no longer than [`HOLD_TIMEOUTS`] election timeouts.
+//! - At most one timer and one step are proposed and not yet applied.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use paxos_core::ids::{LogClock, RequestNumber, Slot, Time};
+use paxos_core::output::NotProposed;
+use paxos_core::pacing::Backoff;
+use paxos_core::port::DiskSpace;
+use paxos_core::trace::Event;
+use paxos_core::value::Command;
+
+use crate::base::migration_step::{self, SCHEDULER};
+use crate::base::problem::Problem;
+use crate::runtime::driver::Driver;
+use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
+use crate::runtime::shared::Closing;
+use crate::types::error::Rejection;
+
+const STUCK: &str = "timer_stuck";
+/// Longer than a member may take to approve a command.
+const HOLD_TIMEOUTS: u32 = 4;
+/// The least time between two commands of timers.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// The pauses before a command that was rejected or has not cleared its timer is tried again.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Health reports a timer whose pause has grown to this.
+const PAUSE_REPORTED: Duration = Duration::from_secs(1);
+const BLOCKED_STEP_PAUSE: Duration = Duration::from_secs(5);
+/// The longest wait before the clock is read again, in case it has jumped.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Scheduler {
+    schedule: Schedule,
+    /// Present while other commands wait for a timer.
+    hold: Option<Hold>,
+    /// Whether the apply task has yet to answer [`ApplyMsg::Timer`].
+    is_asking: bool,
+    /// The slots of the last timer and the last step that this leadership has proposed.
+    timer_slot: Slot,
+    step_slot: Slot,
+    next_timer_at: Time,
+    last_step_at: Option<Time>,
+    /// The last timer that was proposed or rejected.
+    last: Option<Attempt>,
+    wake_at: Option<Time>,
+}
+
+struct Hold {
+    until: Time,
+    timer: Option<Box<TimerCommand>>,
+}
+
+struct Attempt {
+    due: LogClock,
+    command: Bytes,
+    repeats: u32,
+    repeat_at: Time,
+}
+
+impl Scheduler {
+    pub(super) fn holds_commands(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Time> {
+        self.wake_at
+    }
+
+    fn wake_by(&mut self, at: Time) {
+        self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    pub(super) fn on_timer_command(&mut self, timer: Option<Box<TimerCommand>>) {
+        self.is_asking = false;
+        if let Some(timer) = timer {
+            self.keep(timer);
+        }
+    }
+
+    fn keep(&mut self, timer: Box<TimerCommand>) {
+        if let Some(hold) = &mut self.hold {
+            hold.timer = Some(timer);
+        }
+    }
+}
+
+impl Driver {
+    pub(super) fn on_schedule(&mut self, schedule: Schedule) {
+        let scheduler = &mut self.scheduler;
+        scheduler.schedule = schedule;
+        if scheduler.last.take_if(|last| Some(last.due) != schedule.timer).is_some() {
+            self.shared.problems.clear(STUCK);
+        }
+    }
+
+    #[inline]
+    pub(super) fn tend_scheduler(&mut self, now: Time) {
+        if self.scheduler.schedule != Schedule::default() || self.scheduler.wake_at.is_some() {
+            self.follow_schedule(now);
+        }
+    }
+
+    fn follow_schedule(&mut self, now: Time) {
+        self.scheduler.wake_at = None;
+        if !self.leads {
+            self.scheduler.timer_slot = Slot::ZERO;
+            self.scheduler.step_slot = Slot::ZERO;
+            if self.scheduler.last.take().is_some() {
+                self.shared.problems.clear(STUCK);
+            }
+            return self.end_hold();
+        }
+        if !self.may_schedule() {
+            self.scheduler.wake_by(now.after(self.config.election_timeout));
+            return self.end_hold();
+        }
+
+        // The apply task wakes the driver, so the waits for it need no deadline.
+        self.advance_timer(now);
+        if self.shared.applied() >= self.scheduler.step_slot && !self.scheduler.holds_commands() {
+            self.propose_migration_step(now);
+        }
+    }
+
+    /// Returns whether the state can be trusted, and the log can take an entry.
+    fn may_schedule(&self) -> bool {
+        let shared = &self.shared;
+        let is_in_doubt = shared.is_diverged()
+            || shared.is_unverified()
+            || shared.replay_objection().is_some()
+            || shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed);
+
+        !is_in_doubt
+            && !shared.level_hold.is_set()
+            && shared.closing() == Closing::No
+            && self.history.is_verified()
+            && self.disk_space != DiskSpace::Full
+    }
+
+    fn propose_migration_step(&mut self, now: Time) {
+        let Some(step) = self.scheduler.schedule.step else { return };
+        let pause = if step.is_blocked { BLOCKED_STEP_PAUSE } else { Duration::ZERO };
+        let is_paused = self.scheduler.last_step_at.is_some_and(|at| now.since(at) < pause);
+        let lacks_room = step.adds_data && self.shared.shortage().is_some();
+
+        let slot = self.replica.next_slot().filter(|_| !is_paused && !lacks_room);
+        match slot.map(|slot| {
+            self.propose_own(migration_step::encode(step.rows, slot), LogClock::default(), now)
+        }) {
+            Some(Ok(slot)) => {
+                self.scheduler.step_slot = slot;
+                self.scheduler.last_step_at = Some(now);
+            }
+            Some(Err(_)) | None => self.scheduler.wake_by(now.after(self.config.election_timeout)),
+        }
+    }
+
+    fn advance_timer(&mut self, now: Time) {
+        let Some(due) = self.scheduler.schedule.timer else { return self.end_hold() };
+        let fires_at = now.after(self.time_until(due));
+        let scheduler = &mut self.scheduler;
+        let repeat_at =
+            scheduler.last.as_ref().filter(|last| last.repeats > 0).map(|last| last.repeat_at);
+        let fires_at = fires_at.max(scheduler.next_timer_at).max(repeat_at.unwrap_or(now));
+        if fires_at > now {
+            scheduler.wake_by(fires_at);
+            return self.end_hold();
+        }
+
+        // Other commands get their turn while the last timer's is under way.
+        if self.shared.applied() < scheduler.timer_slot {
+            return;
+        }
+        let until = now.after(self.config.election_timeout * HOLD_TIMEOUTS);
+        let until = scheduler.hold.get_or_insert(Hold { until, timer: None }).until;
+        if now >= until {
+            scheduler.next_timer_at = now.after(self.config.election_timeout);
+            scheduler.wake_by(scheduler.next_timer_at);
+            return self.end_hold();
+        }
+
+        scheduler.wake_by(until);
+        self.propose_timer(now);
+    }
+
+    /// Returns the time until a batch gets a stamp of at least `due`.
+    fn time_until(&mut self, due: LogClock) -> Duration {
+        let millis = due.millis().saturating_sub(self.stamp().clock.millis());
+        Duration::from_millis(millis).min(SLEEP_MAX)
+    }
+
+    /// Takes the next step toward that, while other commands wait. Rule W1.
+    fn propose_timer(&mut self, now: Time) {
+        let next_slot = self.replica.next_slot();
+        let timer = self.scheduler.hold.as_mut().and_then(|hold| hold.timer.take());
+        let Some(mut timer) = timer.filter(|timer| next_slot == Some(timer.slot.next())) else {
+            let is_drained = next_slot == Some(self.shared.applied().next());
+            if is_drained && !core::mem::replace(&mut self.scheduler.is_asking, true) {
+                self.approvals.forget_timer();
+                self.apply_tx.send(ApplyMsg::Timer);
+            }
+            return;
+        };
+
+        let wait = self.time_until(timer.due);
+        if !wait.is_zero() {
+            self.scheduler.wake_by(now.after(wait));
+            return self.end_hold();
+        }
+
+        let command =
+            timer.payload.as_ref().map(|payload| payload.bytes.clone()).unwrap_or_default();
+        let approved = match &mut timer.payload {
+            Ok(payload) => self.judge_timer(payload, now),
+            Err(rejection) => Err(rejection.clone()),
+        };
+        match approved
+            .and_then(|is_approved| Ok(is_approved && self.propose_approved(&timer, now)?))
+        {
+            Ok(false) => self.scheduler.keep(timer),
+            Ok(true) => self.on_attempt(timer.due, command, None, now),
+            Err(rejection) => self.on_attempt(timer.due, command, Some(&rejection), now),
+        }
+    }
+
+    /// Returns false if the replica cannot propose yet.
+    fn propose_approved(&mut self, timer: &TimerCommand, now: Time) -> Result<bool, Rejection> {
+        let payload = timer.payload.clone()?;
+        let request = RequestNumber::new(timer.slot.next().number());
+        match self.propose_own(Command::apply(SCHEDULER, request, payload.bytes), timer.due, now) {
+            Err(NotProposed::TooLarge { bytes, bytes_max }) => {
+                Err(Rejection::TooLarge { bytes, bytes_max })
+            }
+            Err(_) => Ok(false),
+            Ok(slot) => {
+                self.scheduler.timer_slot = slot;
+                Ok(true)
+            }
+        }
+    }
+
+    /// The stamp is at least `due`, even if the wall clock has just gone back.
+    fn propose_own(
+        &mut self,
+        command: Command,
+        due: LogClock,
+        now: Time,
+    ) -> Result<Slot, NotProposed> {
+        let stamp = self.stamp();
+        let proposed = self.replica.propose(vec![command], stamp.clock.max(due), now);
+        let proposed = proposed.map_err(|error| error.reason)?;
+
+        self.on_stamp_proposed(stamp);
+        self.trace(now, || Event::Proposed { slot: proposed.slot, ballot: proposed.ballot });
+        Ok(proposed.slot)
+    }
+
+    /// Delays the next attempt, if this one was rejected or has repeated the last. Rule W3.
+    fn on_attempt(
+        &mut self,
+        due: LogClock,
+        command: Bytes,
+        rejection: Option<&Rejection>,
+        now: Time,
+    ) {
+        self.end_hold();
+        let scheduler = &mut self.scheduler;
+        let same = scheduler.last.take().filter(|last| last.due == due && last.command == command);
+        let repeats =
+            same.map_or(u32::from(rejection.is_some()), |last| last.repeats.saturating_add(1));
+        let pause = Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(repeats.saturating_sub(1));
+
+        scheduler.last = Some(Attempt { due, command, repeats, repeat_at: now.after(pause) });
+        scheduler.next_timer_at = now.after(INTERVAL_MIN);
+        scheduler.wake_at =
+            Some(if repeats > 0 { now.after(pause) } else { scheduler.next_timer_at });
+
+        if pause < PAUSE_REPORTED {
+            return self.shared.problems.clear(STUCK);
+        }
+        self.shared.problems.report(match rejection {
+            Some(rejection) => Problem::warning(
+                STUCK,
+                format!("the command of a timer is rejected: {rejection}"),
+                "it is tried again, and later timers wait for it",
+            ),
+            None => Problem::warning(
+                STUCK,
+                format!("`next_timer` has returned the same time and command {repeats} times in a row"),
+                "make the command clear its timer; until then it runs ever more rarely, and later timers wait",
+            ),
+        });
+    }
+
+    fn end_hold(&mut self) {
+        if self.scheduler.hold.take().is_some() {
+            self.approvals.forget_timer();
+        }
+    }
+}

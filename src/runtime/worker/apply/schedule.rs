@@ -1,0 +1,121 @@
+//! Tells the driver when the state wants a timer's command or a migration's step, and applies steps.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use paxos_core::ids::{LogClock, Slot};
+
+use super::Applier;
+use crate::base::problem::Problem;
+use crate::runtime::mailbox::{Schedule, ScheduledStep, TimerCommand, WorkerEvent};
+use crate::runtime::status::Leadership;
+use crate::runtime::wire::payload::Payload;
+use crate::types::error::{Rejection, StopReason, panic_message};
+use crate::types::machine::{MigrationStatus, StateMachine};
+
+const MIGRATING: &str = "migrating";
+const MIGRATION_BLOCKED: &str = "migration_blocked";
+const TIMER_PANICKED: &str = "timer_panicked";
+
+impl<M: StateMachine> Applier<M> {
+    /// Call it after the state may have changed.
+    pub(super) fn report_schedule(&mut self) {
+        let timer = self.next_timer().map(|(due, _)| due);
+        let schedule = Schedule { timer, step: self.next_step() };
+
+        let shared = &self.inbox.shared;
+        if schedule != self.schedule {
+            self.schedule = schedule;
+            // The driver may have stopped already.
+            let _ = self.events_tx.send(WorkerEvent::Schedule(schedule));
+        } else if schedule != Schedule::default()
+            && matches!(*shared.leadership.borrow(), Leadership::Leads(_))
+        {
+            // It may be waiting for this slot to be applied.
+            shared.wake();
+        }
+    }
+
+    /// A panic changes no state, so the node keeps running.
+    fn next_timer(&mut self) -> Option<(LogClock, M::Command)> {
+        let shared = &self.inbox.shared;
+        if shared.is_incomplete() {
+            return None;
+        }
+
+        match catch_unwind(AssertUnwindSafe(|| self.machine.next_timer())) {
+            Ok(timer) => {
+                if core::mem::take(&mut self.has_timer_failed) {
+                    shared.problems.clear(TIMER_PANICKED);
+                }
+                timer
+            }
+            Err(_) if shared.is_damaged() => None,
+            Err(panic) => {
+                self.has_timer_failed = true;
+                let cause = format!("`next_timer` panicked: {}", panic_message(panic.as_ref()));
+                let remedy = "no timer fires while it does, so deploy a release that corrects it";
+                shared.problems.report(Problem::warning(TIMER_PANICKED, cause, remedy));
+                None
+            }
+        }
+    }
+
+    /// Also shows the migration in health.
+    fn next_step(&self) -> Option<ScheduledStep> {
+        let shared = &self.inbox.shared;
+        // Only a failure of the disk unwinds, and that has been reported.
+        let pending =
+            || catch_unwind(AssertUnwindSafe(|| self.machine.pending_migration())).ok()?;
+        let status = if shared.is_incomplete() { None } else { pending() };
+        let Some(MigrationStatus { progress, step_rows, adds_data, obstacle }) = status else {
+            if self.schedule.step.is_some() {
+                shared.problems.clear(MIGRATING);
+                shared.problems.clear(MIGRATION_BLOCKED);
+            }
+            return None;
+        };
+
+        let remedy = "it continues by itself while memory and disk have room; keep it in the program until it has ended";
+        shared.problems.report_expected(Problem::warning(MIGRATING, progress, remedy));
+        match &obstacle {
+            Some(cause) => {
+                let remedy = "change or remove the row with a command, and the migration continues";
+                shared.problems.report(Problem::warning(MIGRATION_BLOCKED, cause, remedy));
+            }
+            None => shared.problems.clear(MIGRATION_BLOCKED),
+        }
+        Some(ScheduledStep { rows: step_rows, adds_data, is_blocked: obstacle.is_some() })
+    }
+
+    pub(super) fn send_timer_command(&mut self) {
+        let slot = self.applied.max(self.included);
+        let timer = self.next_timer().map(|(due, command)| {
+            Box::new(TimerCommand { slot, due, payload: self.encode_timer_command(&command) })
+        });
+        // The driver may have stopped already.
+        let _ = self.events_tx.send(WorkerEvent::Timer(timer));
+    }
+
+    fn encode_timer_command(&self, command: &M::Command) -> Result<Payload, Rejection> {
+        self.inbox.shared.admit::<M>(command)?;
+        Payload::encode(&*self.codec, command).map_err(|error| Rejection::Codec(error.0))
+    }
+
+    pub(super) async fn apply_step(
+        &mut self,
+        slot: Slot,
+        clock: LogClock,
+        rows: u16,
+    ) -> Result<(), StopReason> {
+        self.report_skipped();
+        let stepped = self.inbox.drive(self.machine.apply_migration_step(slot, clock, rows)).await;
+        stepped.map_err(|what| StopReason::Apply { slot, what })?;
+        self.note_state_change(slot);
+
+        // Rule X6.
+        if self.inbox.shared.is_damaged() {
+            return Err(StopReason::Apply { slot, what: "its files are damaged".to_owned() });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! Writes the rows of a stopped node or of an image as JSON, with or without their types.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+use paxos_core::ids::Slot;
+use serde_json::Value as Json;
+
+use super::database::{Database, End};
+use super::image::{FORMAT, Importer, invalid, take_record};
+use super::rows::{PREFIX_BYTES, Row, Summary, after};
+use super::schema::{Schema, prefix_of};
+use super::state::State;
+use super::{TableApp, key};
+use crate::types::codec::cbor::json;
+
+const CACHE_BYTES: usize = 16 << 20;
+
+/// Writes an object with a list of rows for each table that has any.
+#[derive(Default)]
+pub(crate) struct RowWriter {
+    /// Decodes the keys.
+    schema: Option<Schema>,
+    /// The tables by their prefixes. `None` until the summary is known.
+    names: Option<BTreeMap<[u8; PREFIX_BYTES], String>>,
+    /// The table of the last row.
+    current: Option<[u8; PREFIX_BYTES]>,
+    /// The start of a record of an image, whose end has not arrived.
+    rest: BytesMut,
+    has_format: bool,
+}
+
+impl RowWriter {
+    pub(crate) fn with_types<A: TableApp>() -> io::Result<Self> {
+        Ok(Self { schema: Some(Schema::of::<A>(&[])?), ..Self::default() })
+    }
+
+    /// Writes the rows in a state directory, and returns their slot.
+    pub(crate) fn write_stored(
+        &mut self,
+        state_dir: &Path,
+        out: &mut dyn Write,
+    ) -> io::Result<Slot> {
+        let database = Database::open_read_only(state_dir, CACHE_BYTES)?;
+        let state = State::of(&database)?;
+        self.begin(&state.summary, out)?;
+
+        let mut scan = state.scan(after(None));
+        while let Some((key, row)) = scan.next(End::Front)? {
+            self.write_row(&key, &row, out)?;
+        }
+        self.finish(out)?;
+        Ok(state.slot)
+    }
+
+    /// Writes the rows that are complete after the next bytes of an image.
+    pub(crate) fn write_image(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.rest.extend_from_slice(bytes);
+        if !self.has_format && self.rest.len() >= FORMAT.len() {
+            Importer::strip_format(&mut Bytes::from(self.rest.split_to(FORMAT.len())))?;
+            self.has_format = true;
+        }
+
+        while let Some((key, row)) = take_record(&mut self.rest) {
+            if self.names.is_some() {
+                self.write_row(&key, &row, out)?;
+            } else {
+                self.begin(&postcard::from_bytes(&row.value).map_err(|_| invalid())?, out)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.names.is_none() || !self.rest.is_empty() {
+            return Err(invalid());
+        }
+        out.write_all(if self.current.is_some() { b"\n]}" } else { b"}" })
+    }
+
+    fn begin(&mut self, summary: &Summary, out: &mut dyn Write) -> io::Result<()> {
+        let names = summary.tables.keys().map(|name| (prefix_of(name), name.clone()));
+        self.names = Some(names.collect());
+        out.write_all(b"\"tables\": {")
+    }
+
+    fn write_row(&mut self, key: &[u8], row: &Row, out: &mut dyn Write) -> io::Result<()> {
+        let (prefix, encoded) = key.split_first_chunk().ok_or_else(invalid)?;
+        let name = self.names.as_ref().and_then(|names| names.get(prefix)).ok_or_else(invalid)?;
+        match self.current.replace(*prefix) {
+            Some(previous) if previous == *prefix => write!(out, ",")?,
+            Some(_) => write!(out, "\n],\n{}: [", Json::from(name.as_str()))?,
+            None => write!(out, "\n{}: [", Json::from(name.as_str()))?,
+        }
+
+        let key = match self.schema.as_ref().and_then(|schema| schema.named(name)) {
+            Some(table) => json::render(&(table.key_as_cbor)(table, key)?, true),
+            None => key::describe(encoded),
+        };
+        write!(out, "\n{{\"key\": {key}, \"value\": {}}}", json::render(&row.value, true))
+    }
+}

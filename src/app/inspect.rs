@@ -124,12 +124,28 @@ pub(crate) fn program<T: 'static>() -> Option<u64> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
-fn hash_executable() -> io::Result<u64> {
+fn open_executable() -> io::Result<File> {
     // On Linux this is the running program even if an upgrade has replaced its file.
-    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+    File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))
+}
+
+fn hash_executable() -> io::Result<u64> {
+    let file = open_executable()?;
     let mut bytes = file.metadata()?.len().to_le_bytes().to_vec();
     file.take(EXECUTABLE_HEAD_BYTES).read_to_end(&mut bytes)?;
     Ok(fields::hash_bytes(&bytes))
+}
+
+/// Like [`program`], but reads the whole executable, and so notices even a changed constant.
+#[cfg(feature = "tables")]
+pub(crate) fn exact_program<T: 'static>() -> Option<u64> {
+    static CHECKSUM: LazyLock<Option<u32>> = LazyLock::new(|| {
+        let mut writer = crc32c::Crc32cWriter::new(io::sink());
+        io::copy(&mut open_executable().ok()?, &mut writer).ok()?;
+        Some(writer.crc32c())
+    });
+    let checksum = if paxos_env::is_simulated() { 0 } else { (*CHECKSUM)? };
+    Some(program::<T>()? ^ u64::from(checksum))
 }
 
 /// Returns the CPU time of this thread. Computing takes no time in a simulated process.

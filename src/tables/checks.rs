@@ -14,15 +14,13 @@ use super::migration;
 use super::rows::Fingerprints;
 use super::schema::{Declared, Schema, unsupported};
 use super::state::State;
-use crate::operations::backup::state_files::{DROPPED_FIELDS, TABLE_NAMES};
+use crate::operations::backup::state_files::{DROPPED_FIELDS, MIGRATION_NAMES, TABLE_NAMES};
 use crate::service::StateDir;
 
 /// The number of rows at the ends of a table that every start reads.
 pub(super) const SAMPLE_ROWS: u64 = 16;
 /// A check of more rows than this is logged, because it delays the start.
 pub(super) const SILENT_ROWS_MAX: u64 = 10_000;
-/// The level of the last start's release, if above 0, and then the names of its migrations.
-const MIGRATION_NAMES: &str = "migration-names";
 
 /// Checks the tables, and records what this release declares.
 pub(super) fn check_at_startup(
@@ -105,6 +103,7 @@ fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Res
     )))
 }
 
+/// Lists the release's level, if that is above 0, and then its migrations.
 fn list_migrations(schema: &Schema) -> String {
     let level = (schema.level > 0).then(|| schema.level.to_string());
     let names = schema.migrations.iter().map(|declared| format!("{:?}", declared.migration.name()));

@@ -62,20 +62,25 @@ pub(super) fn verified(schema: &Schema, state: &State) -> io::Result<Indexes> {
     for index in &schema.indexes {
         let name = index.keys.name;
         let Some(stored) = state.summary.indexes.get(name) else { continue };
-        let rows = state.summary.totals_of(schema.tables[index.table].name).rows;
 
         // Nothing tells whether a function has changed, but it cannot have in the same executable.
-        let is_same_program = schema.program.is_some() && stored.program == schema.program;
-        let is_valid = if is_same_program && rows > SILENT_ROWS_MAX {
+        let program = program_for(schema, index, &state.summary);
+        let is_valid = if program.is_some() && stored.program == program {
             has_sample_entries(schema, index, state)?
         } else {
             derive_all(schema, index, state, "verifying an index", |_| Ok(()))? == stored.totals
         };
         if is_valid {
-            verified.insert(name.to_owned(), IndexSummary { program: schema.program, ..*stored });
+            verified.insert(name.to_owned(), IndexSummary { program, ..*stored });
         }
     }
     Ok(verified)
+}
+
+/// Identifies the executable, unless the table is so small that every start verifies its indexes.
+fn program_for(schema: &Schema, index: &DeclaredIndex, summary: &Summary) -> Option<u64> {
+    let rows = summary.totals_of(schema.tables[index.table].name).rows;
+    (rows > SILENT_ROWS_MAX).then(schema.program).flatten()
 }
 
 fn has_sample_entries(schema: &Schema, index: &DeclaredIndex, state: &State) -> io::Result<bool> {
@@ -179,7 +184,7 @@ impl Builder<'_> {
             }
         }
 
-        let summary = IndexSummary { program: schema.program, totals };
+        let summary = IndexSummary { program: program_for(schema, index, &self.summary), totals };
         self.summary.indexes.insert(index.keys.name.to_owned(), summary);
         Ok(())
     }

@@ -373,7 +373,8 @@ impl Transaction {
     }
 }
 
-/// Returns the names of the migrations that have begun. Fails if one has not ended, and is not declared.
+/// Returns the names of the migrations that have begun. Fails if one has not ended and is not
+/// declared, or if one would move rows into a table that is in use.
 pub(super) fn begun(schema: &Schema, state: &State) -> io::Result<Vec<String>> {
     let table = schema.find(PROGRESS)?;
     let mut names = Vec::new();
@@ -388,6 +389,18 @@ pub(super) fn begun(schema: &Schema, state: &State) -> io::Result<Vec<String>> {
             )));
         }
         names.push(name);
+    }
+
+    let is_waiting =
+        |declared: &&DeclaredMigration| names.iter().all(|name| name != declared.migration.name());
+    for declared in schema.migrations.iter().filter(is_waiting) {
+        let target = declared.target.map(|target| &schema.tables[target]);
+        if let Some(target) = target.filter(|table| state.summary.totals_of(table.name).rows > 0) {
+            let name = declared.migration.name();
+            return Err(
+                target.error(format!("it has rows, but the migration {name:?} needs a new table"))
+            );
+        }
     }
     Ok(names)
 }

@@ -19,7 +19,7 @@ use super::migration::{DeclaredMigration, Migration, PROGRESS};
 use super::order::KeyOrder;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
-use crate::app::inspect::program;
+use crate::app::inspect::{exact_program, program};
 use crate::types::codec::cbor;
 use crate::types::codec::cbor::loss::Loss;
 use crate::types::codec::cbor::stored::{self, Defaults};
@@ -319,8 +319,8 @@ pub(super) struct Schema {
     pub(super) migrations: Vec<DeclaredMigration>,
     /// The highest level that the release supports.
     pub(super) level: u32,
-    /// Identifies the executable.
-    pub(super) program: Option<u64>,
+    /// Identifies the executable. The first call reads all of it.
+    pub(super) program: fn() -> Option<u64>,
     /// The fields whose data may be dropped, and the tables that are not checked.
     pub(super) droppable: Vec<String>,
     /// Whether a range that differs from `Ord` panics.
@@ -332,7 +332,7 @@ impl Schema {
         let mut schema = Self::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
         schema.is_under_test = A::is_under_test();
         schema.level = A::level();
-        schema.program = program::<A>();
+        schema.program = exact_program::<A>;
 
         A::indexes().into_iter().try_for_each(|index| schema.add_index(index))?;
         A::migrations().into_iter().try_for_each(|migration| schema.add_migration(migration))?;
@@ -360,7 +360,7 @@ impl Schema {
             indexes: Vec::new(),
             migrations: Vec::new(),
             level: 0,
-            program: None,
+            program: || None,
             droppable,
             is_under_test: false,
         })

@@ -14,6 +14,10 @@ use crate::backups::{configured, failed};
 use crate::outcome::{Failure, print_error};
 
 pub(crate) fn run(source: &str, group: Option<GroupId>) -> Result<(), Failure> {
+    if group.is_some() && Path::new(source).is_file() {
+        return Err(Failure::Usage("a file holds only one group: leave --group out".to_owned()));
+    }
+
     let group = group.unwrap_or_default();
     let dump = Dump::new().group(group);
     let written = if Path::new(source).is_file() || directory::is_data(source) {

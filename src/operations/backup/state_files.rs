@@ -26,9 +26,10 @@ pub(crate) const DAMAGED: &str = "paxos-damaged";
 pub(crate) const UNUSABLE: &str = "paxos-unusable";
 /// The database of a `TableApp`.
 pub(crate) const TABLES: &str = "tables.db";
-/// What the last start of a `TableApp` could drop, and what it declared. Neither holds any state.
+/// What the last start of a `TableApp` could drop, and what it declared. None holds any state.
 pub(crate) const DROPPED_FIELDS: &str = "dropped-fields";
 pub(crate) const TABLE_NAMES: &str = "table-names";
+pub(crate) const MIGRATION_NAMES: &str = "migration-names";
 
 /// Returns the parent of a cluster's state directories. `home` is the parent of the log's directory.
 pub(crate) fn cluster_dir(home: &Path, cluster: ClusterId) -> PathBuf {
@@ -94,7 +95,7 @@ impl StoredState {
         let is_foreign =
             fs::read_to_string(dir.join(OWNER)).is_ok_and(|line| line != owner_line(owner));
         let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| fs::is_present(dir.join(mark)));
-        let records = [OWNER, DROPPED_FIELDS, TABLE_NAMES, CHECKSUMS];
+        let records = [OWNER, DROPPED_FIELDS, TABLE_NAMES, MIGRATION_NAMES, CHECKSUMS];
         let has_files = fs::read_dir(&dir)
             .into_iter()
             .flatten()

@@ -373,7 +373,7 @@ impl Driver {
             || self.shared.call_started().is_some()
             || !self.queue.is_empty()
             || !self.reads.is_empty()
-            || self.scheduler.holds_commands()
+            || self.leads && self.scheduler.needs_attention()
             || self.forwarder.unanswered() > 0;
 
         let is_comparing = self.history_conflict().is_some()

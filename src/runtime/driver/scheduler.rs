@@ -20,6 +20,7 @@ use paxos_core::value::Command;
 use crate::base::migration_step::{self, SCHEDULER};
 use crate::base::problem::Problem;
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::upgrade::MIGRATIONS;
 use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
 use crate::runtime::shared::Closing;
 use crate::types::error::Rejection;
@@ -72,6 +73,11 @@ impl Scheduler {
         self.hold.is_some()
     }
 
+    /// Returns whether a leader would miss an entry if it waited only for [`Scheduler::wake_at`].
+    pub(super) fn needs_attention(&self) -> bool {
+        self.holds_commands() || self.wake_at.is_none() && self.schedule != Schedule::default()
+    }
+
     pub(super) fn wake_at(&self) -> Option<Time> {
         self.wake_at
     }
@@ -98,7 +104,9 @@ impl Driver {
     pub(super) fn on_schedule(&mut self, schedule: Schedule) {
         let scheduler = &mut self.scheduler;
         scheduler.schedule = schedule;
-        if scheduler.last.take_if(|last| Some(last.due) != schedule.timer).is_some() {
+        let has_ended =
+            |last: &mut Attempt| Some(last.due) != schedule.timer && schedule.timer_errors == 0;
+        if scheduler.last.take_if(has_ended).is_some() {
             self.shared.problems.clear(STUCK);
         }
     }
@@ -153,7 +161,12 @@ impl Driver {
         let is_paused = self.scheduler.last_step_at.is_some_and(|at| now.since(at) < pause);
         let lacks_room = step.adds_data && self.shared.shortage().is_some();
 
-        let slot = self.replica.next_slot().filter(|_| !is_paused && !lacks_room);
+        // Such a member can have the level only by the program's mistake, and would skip the step.
+        let has_old_member =
+            self.replica.peers().iter().any(|peer| self.releases.omits(*peer, MIGRATIONS));
+
+        let slot =
+            self.replica.next_slot().filter(|_| !is_paused && !lacks_room && !has_old_member);
         match slot.map(|slot| {
             self.propose_own(migration_step::encode(step.rows, slot), LogClock::default(), now)
         }) {
@@ -265,7 +278,7 @@ impl Driver {
         Ok(proposed.slot)
     }
 
-    /// Delays the next attempt, if this one was rejected or has repeated the last. Rule W3.
+    /// Delays the next attempt, if this one was rejected, or follows an error, or repeats the last. Rule W3.
     fn on_attempt(
         &mut self,
         due: LogClock,
@@ -278,6 +291,7 @@ impl Driver {
         let same = scheduler.last.take().filter(|last| last.due == due && last.command == command);
         let repeats =
             same.map_or(u32::from(rejection.is_some()), |last| last.repeats.saturating_add(1));
+        let repeats = repeats.max(scheduler.schedule.timer_errors);
         let pause = Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(repeats.saturating_sub(1));
 
         scheduler.last = Some(Attempt { due, command, repeats, repeat_at: now.after(pause) });
@@ -296,7 +310,7 @@ impl Driver {
             ),
             None => Problem::warning(
                 STUCK,
-                format!("`next_timer` has returned the same time and command {repeats} times in a row"),
+                format!("`next_timer` has named a command that failed or changed nothing {repeats} times in a row"),
                 "make the command clear its timer; until then it runs ever more rarely, and later timers wait",
             ),
         });

@@ -33,8 +33,11 @@ pub(crate) const PREPARING: u64 = 1 << 13;
 pub(crate) const FITNESS: u64 = 1 << 20;
 /// The node understands requests for streamed copies, and may run on an incomplete state.
 pub(crate) const STREAMS: u64 = 1 << 23;
+/// The node applies the steps of migrations.
+pub(crate) const MIGRATIONS: u64 = 1 << 30;
 /// All optional features of this release.
-const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS | STREAMS;
+const FEATURES: u64 =
+    DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS | STREAMS | MIGRATIONS;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.

@@ -97,6 +97,8 @@ impl ApplyMsg {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Schedule {
     pub(crate) timer: Option<LogClock>,
+    /// The number of commands of timers that have returned an error, in a row.
+    pub(crate) timer_errors: u32,
     pub(crate) step: Option<ScheduledStep>,
 }
 

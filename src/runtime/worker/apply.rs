@@ -87,7 +87,9 @@ pub(crate) struct Applier<M: StateMachine> {
     memory: StateMemory,
     /// What the driver was last told that the state wants.
     schedule: Schedule,
-    has_timer_failed: bool,
+    has_timer_panicked: bool,
+    /// The number of commands of timers that have returned an error, in a row.
+    timer_errors: u32,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -128,7 +130,8 @@ impl<M: StateMachine> Applier<M> {
             auditee: None,
             recorded_slot: Slot::ZERO,
             schedule: Schedule::default(),
-            has_timer_failed: false,
+            has_timer_panicked: false,
+            timer_errors: 0,
         }
     }
 
@@ -212,11 +215,10 @@ impl<M: StateMachine> Applier<M> {
                 self.answer_reads().await?;
             }
 
-            // The backlog of a busy node may never end.
-            if self.inbox.work.is_empty() || self.applied.number().is_multiple_of(SCHEDULE_SLOTS) {
-                self.report_schedule();
-            }
             if !self.inbox.work.is_empty() {
+                if self.applied.number().is_multiple_of(SCHEDULE_SLOTS) {
+                    self.report_schedule();
+                }
                 // Under load, the backlog of an asynchronous state machine may never end.
                 if self.inbox.shared.events.receiver_count() > 0 {
                     self.inbox.shared.announce_applied(self.applied);
@@ -227,6 +229,7 @@ impl<M: StateMachine> Applier<M> {
         }
 
         self.report_skipped();
+        self.report_schedule();
         let shared = &self.inbox.shared;
         shared.announce_applied(self.applied);
 
@@ -371,8 +374,7 @@ impl<M: StateMachine> Applier<M> {
             return Err(StopReason::Apply { slot, what });
         }
 
-        let errors = replies.iter().enumerate().filter(|(_, reply)| M::is_error_reply(reply));
-        self.inbox.shared.unapplied.record_errors(slot, errors.map(|(index, _)| index).collect());
+        self.note_errors(slot, batch, &replies);
 
         // Publish the slot first, so that a client that gets a reply sees it as applied.
         self.inbox.shared.set_applied(slot);

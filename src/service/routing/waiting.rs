@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::target::Target;
 use super::{AppType, Group, Machine};
-use crate::app::{Query, Read};
+use crate::app::{Answer, Query, Read};
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::wire::Version;
 use crate::types::error::{ClientError, Rejection};
@@ -151,6 +151,19 @@ async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
     }
 }
 
+/// Decodes the next answer. It begins again while the node's release does not understand the query.
+async fn next_understood<T: DeserializeOwned, F: Fn() -> Changes<Answer>>(
+    (mut answers, begin): (Changes<Answer>, F),
+) -> Result<Option<(T, (Changes<Answer>, F))>, ClientError> {
+    loop {
+        match answers.next().await?.into_value() {
+            Err(error) if error.is_retryable() => answers = begin(),
+            value => return Ok(Some((value?, (answers, begin)))),
+        }
+        sleep(PAUSE_MAX).await;
+    }
+}
+
 impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target<M> {
     /// Returns the answers to `query`, now and after each change.
     fn answers(self: Arc<Self>, query: M::Query) -> Changes<M::Answer> {
@@ -256,8 +269,9 @@ impl<A: AppType> Group<A> {
     fn answers<Q: Query<A::State, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
         match Read::of_query(query) {
             Ok(read) => {
-                let answers = Arc::clone(&self.target).answers(read).values;
-                Changes::new(answers.map(|answer| answer?.into_value()))
+                let target = Arc::clone(&self.target);
+                let begin = move || Arc::clone(&target).answers(read.clone());
+                Changes::new(stream::try_unfold((begin(), begin), next_understood))
             }
             Err(error) => Changes::new(stream::iter([Err(error)])),
         }

@@ -79,7 +79,7 @@ fn timer_that_clients_keep_moving_never_fires_early_or_twice_through_restarts() 
     });
 }
 
-/// **W3** If a timer has the time and the command of the previous one, or its command is rejected, the
+/// **W3** If a timer has the time and the command of the previous one, or commands of timers fail or are rejected, the
 /// next attempt follows after a pause that doubles from 10 ms to 30 s.
 #[test]
 fn timer_that_its_command_does_not_clear_slows_down_and_is_reported() {

@@ -3,8 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use paxos_core::ids::{LogClock, Slot};
+use paxos_core::value::Batch;
 
 use super::Applier;
+use crate::base::migration_step::SCHEDULER;
 use crate::base::problem::Problem;
 use crate::runtime::mailbox::{Schedule, ScheduledStep, TimerCommand, WorkerEvent};
 use crate::runtime::status::Leadership;
@@ -20,7 +22,8 @@ impl<M: StateMachine> Applier<M> {
     /// Call it after the state may have changed.
     pub(super) fn report_schedule(&mut self) {
         let timer = self.next_timer().map(|(due, _)| due);
-        let schedule = Schedule { timer, step: self.next_step() };
+        let timer_errors = if timer.is_some() { self.timer_errors } else { 0 };
+        let schedule = Schedule { timer, timer_errors, step: self.next_step() };
 
         let shared = &self.inbox.shared;
         if schedule != self.schedule {
@@ -35,6 +38,17 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
+    /// Records which commands of a batch have returned an error.
+    pub(super) fn note_errors(&mut self, slot: Slot, batch: &Batch, replies: &[M::Reply]) {
+        let errors = replies.iter().enumerate().filter(|(_, reply)| M::is_error_reply(reply));
+        let errors: Vec<_> = errors.map(|(index, _)| index).collect();
+        if batch.commands().first().is_some_and(|command| command.client == SCHEDULER) {
+            self.timer_errors =
+                if errors.is_empty() { 0 } else { self.timer_errors.saturating_add(1) };
+        }
+        self.inbox.shared.unapplied.record_errors(slot, errors);
+    }
+
     /// A panic changes no state, so the node keeps running.
     fn next_timer(&mut self) -> Option<(LogClock, M::Command)> {
         let shared = &self.inbox.shared;
@@ -44,14 +58,14 @@ impl<M: StateMachine> Applier<M> {
 
         match catch_unwind(AssertUnwindSafe(|| self.machine.next_timer())) {
             Ok(timer) => {
-                if core::mem::take(&mut self.has_timer_failed) {
+                if core::mem::take(&mut self.has_timer_panicked) {
                     shared.problems.clear(TIMER_PANICKED);
                 }
                 timer
             }
             Err(_) if shared.is_damaged() => None,
             Err(panic) => {
-                self.has_timer_failed = true;
+                self.has_timer_panicked = true;
                 let cause = format!("`next_timer` panicked: {}", panic_message(panic.as_ref()));
                 let remedy = "no timer fires while it does, so deploy a release that corrects it";
                 shared.problems.report(Problem::warning(TIMER_PANICKED, cause, remedy));

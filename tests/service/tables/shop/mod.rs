@@ -168,7 +168,7 @@ fn stopped_node_is_printed_as_json() {
 
 fn draw(rng: &mut Rng) -> Command {
     match rng.below(4) {
-        0 => restock(rng.pick(&["tea", "tea", "mugs", "pots", "cups"]), 2),
+        0 => restock(rng.pick::<&str>(&["tea", "tea", "mugs", "pots", "cups"]), 2),
         1 => Command::Pay { id: rng.below(20) },
         _ => reserve(rng.below(20), *rng.pick(&[0, 1])),
     }

@@ -170,6 +170,13 @@ pub(super) struct Common<M: StateMachine> {
     pub(super) disks: Option<StateDisks>,
 }
 
+impl<M: StateMachine> Common<M> {
+    fn numbered(&self, is_for_timers: bool) -> Arc<Numbered<M>> {
+        let codec = Arc::clone(&self.codec);
+        Arc::new(Numbered { codec, ledger: Arc::clone(&self.ledger), is_for_timers })
+    }
+}
+
 impl<M: StateMachine> SimHost<M> {
     /// Starts a node and returns it with a client and its shared state.
     pub(super) fn start(
@@ -196,15 +203,6 @@ impl<M: StateMachine> SimHost<M> {
         let (jobs_sender, jobs) = std_mpsc::channel();
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
-        let codec = |is_for_timers| {
-            Arc::new(Numbered {
-                codec: Arc::clone(&common.codec),
-                ledger: Arc::clone(&ledger),
-                is_for_timers,
-            })
-        };
-        let timer_codec = codec(true);
-        let codec = codec(false);
         let mut machine = Watched::new(id, machine, Arc::clone(&ledger), common.disks.clone());
         let Restored { session_state, snapshot_init, store } =
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
@@ -229,7 +227,7 @@ impl<M: StateMachine> SimHost<M> {
         };
 
         let Parts { node, mut driver, mut applier, shared } =
-            assemble(environment, machine, codec, config, common.options.clone())
+            assemble(environment, machine, common.numbered(false), config, common.options.clone())
                 .expect("the recovered state is valid");
         driver.set_commit_delay(if seed.is_multiple_of(2) { COMMIT_DELAY } else { Duration::ZERO });
 
@@ -238,7 +236,7 @@ impl<M: StateMachine> SimHost<M> {
             applier.sweep_only_while_needed();
         }
 
-        applier.codec = timer_codec;
+        applier.codec = common.numbered(true);
         applier.observer = Some(Box::new(move |slot, table| ledger.passed(id, slot, table)));
 
         let (tap, items) = apply_queue();

@@ -3,6 +3,7 @@
 //! They change before most steps. They are fast while the operator repairs the cluster, whose
 //! patience with each problem suits a fast one.
 
+use core::cell::RefCell;
 use core::time::Duration;
 
 use futures::future::join_all;
@@ -66,30 +67,41 @@ pub(super) async fn check_serves(site: &Site, rng: &mut Rng) {
     }
 
     let nodes = site.wanted();
-    let serving = nodes.iter().map(|node| timeout(SLOW_PATIENCE, serve(site, node, rng.fork())));
+    let failures: Vec<_> = nodes.iter().map(|_| RefCell::new(String::new())).collect();
+    let serving = nodes.iter().zip(&failures);
+    let serving = serving
+        .map(|(node, failure)| timeout(SLOW_PATIENCE, serve(site, node, failure, rng.fork())));
     let outcomes = join_all(serving).await;
 
     if outcomes.iter().any(Result::is_err) {
-        let detail: String = nodes.into_iter().map(Node::standing).collect();
+        let describe =
+            |(node, failure): (&&Node, &RefCell<String>)| node.standing() + &failure.borrow();
+        let detail: String = nodes.iter().zip(&failures).map(describe).collect();
         site.check(Err(Check::Remedies.broken("a slow cluster does not serve", detail)));
     }
 }
 
-async fn serve(site: &Site, node: &Node, mut rng: Rng) {
+/// Adds each error to `failures`, and clears those when the node has served.
+async fn serve(site: &Site, node: &Node, failures: &RefCell<String>, mut rng: Rng) {
     while !node.is_ready() {
         sleep(POLL).await;
     }
 
+    let pause_after = async |group, what, error| {
+        let seconds = site.now().as_secs();
+        *failures.borrow_mut() +=
+            &format!("\n    {seconds} s: a {what} of {group} failed: {error}");
+        sleep(POLL).await;
+    };
     for group in groups_of(site, node) {
-        while send(site, node, group, None).await.is_err() {
-            sleep(POLL).await;
+        while let Err(error) = send(site, node, group, None).await {
+            pause_after(group, "read", error).await;
         }
         loop {
             let command = site.history.borrow_mut().draw(&*site.program, group, &mut rng);
-            if send(site, node, group, command).await.is_ok() {
-                break;
-            }
-            sleep(POLL).await;
+            let Err(error) = send(site, node, group, command).await else { break };
+            pause_after(group, "command", error).await;
         }
     }
+    failures.take();
 }

@@ -223,3 +223,22 @@ impl<'de> de::VariantAccess<'de> for &mut Reader<'_> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::append;
+    use super::*;
+
+    #[test]
+    fn key_without_its_type_shows_its_elements_in_order() {
+        let key = ("a\0", -3, Some(true), vec![(1, None::<u8>)], Err::<(), _>(u128::MAX));
+        let mut bytes = Vec::new();
+        append(&key, &mut bytes).expect("the key is valid");
+
+        let expected = json!(["a\0", -3, true, [1, null], {"variant": 1}, u128::MAX.to_string()]);
+        assert_eq!(describe(&bytes), expected);
+        assert!(describe(&[SEQUENCE; 100])["hex"].is_string());
+    }
+}

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use paxos::GroupId;
 use paxos::admin::{Answer, ExportReport};
 use paxos::backup::Backup;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 
+use crate::support::groups::Counter;
 use crate::support::hosts;
 use crate::support::operator::Operator;
 
@@ -58,4 +60,29 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
     operator.refuses("export mock.sock lost", "truncated").await;
     operator.refuses("export mock.sock lost", "does not exist here").await;
     operator.refuses("backup mock.sock lost", "does not exist here").await;
+}
+
+#[tokio::test]
+async fn dump_prints_an_app_from_a_file_a_backup_and_a_stopped_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let host = hosts::start(&hosts::settings(dir.path(), 1, 1)).await.remove(0);
+    hosts::create(&host, 1..=1, "counter").await;
+    let counter = host.group::<Counter>(GroupId::new(1)).await.unwrap();
+    counter.execute(41).await.unwrap();
+    fs::create_dir(dir.path().join("backups")).unwrap();
+    operator.prints("export --group 1 1 file", "backup of cluster").await;
+    operator.prints("backup 1 backups", "file://").await;
+
+    counter.execute(1).await.unwrap();
+    host.shutdown().await.unwrap();
+    operator.prints("dump file", "{\"state\": 41,").await;
+    operator.prints("dump --group 1 backups", "{\"state\": 41,").await;
+    let stopped = operator.prints("dump --group 1 1", "{\"state\": 41,").await;
+    assert!(stopped.contains("\"slots_behind\": 1}"), "{stopped}");
+
+    let bytes = fs::read(dir.path().join("file")).unwrap();
+    fs::write(dir.path().join("cut"), &bytes[..bytes.len() - 1]).unwrap();
+    operator.refuses("dump cut", "truncated").await;
+    operator.refuses("dump --group 2 1", "no replica of group 2").await;
 }

@@ -183,3 +183,34 @@ fn streams_of_queries_follow_a_move_and_end_with_their_group() {
         assert_eq!(ends, vec![Err(ClientError::Rejected(Rejection::RetiredGroup)); 3]);
     });
 }
+
+/// The queries of a later release.
+#[derive(Deserialize, Serialize)]
+enum NewQuery {
+    Double,
+}
+
+impl paxos::app::Query<Counter> for NewQuery {
+    type Answer = u64;
+
+    fn answer(self, counter: &Counter) -> u64 {
+        2 * counter.0
+    }
+}
+
+#[test]
+fn query_of_a_later_release_is_retryable_and_its_waiter_outlasts_the_rollout() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        node.execute(4).await.unwrap();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let error = client.query(NewQuery::Double).await.unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains("the query"), "{error}");
+
+        let mut changes = client.query_changes(NewQuery::Double);
+        assert!(timeout(Duration::from_secs(2), changes.next()).await.is_err());
+        node.serve_queries::<NewQuery>();
+        assert_eq!(next(&mut changes).await, Ok(8));
+    });
+}

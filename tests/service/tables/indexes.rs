@@ -138,7 +138,8 @@ async fn step(tables: &mut Tables<Notes>, rows: u16) {
 /// A few are longer than the keys that the file stores in another way, and than a page.
 fn tag(rng: &mut Rng) -> String {
     let padding = if rng.permille(20) { rng.pick(&[995, 1010, 2040, 5000]) } else { 0 };
-    let letters = (0..rng.below(3)).map(|_| rng.pick(&['\0', 'a', 'b', '\u{e9}'])).collect::<String>();
+    let letters =
+        (0..rng.below(3)).map(|_| rng.pick(&['\0', 'a', 'b', '\u{e9}'])).collect::<String>();
     letters + &"a".repeat(padding)
 }
 

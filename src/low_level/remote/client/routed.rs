@@ -9,6 +9,7 @@
 
 mod tracking;
 
+use core::sync::atomic::{AtomicU32, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,6 +37,8 @@ use crate::types::request::SessionRequest;
 /// The first and the longest pause between two attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The most times that the limit of an attempt is doubled.
+const DOUBLINGS_MAX: u32 = 3;
 /// The number of groups without a handle whose sessions are kept for the next handle.
 const IDLE_GROUPS_MAX: usize = 1 << 14;
 
@@ -86,6 +89,7 @@ impl Sessions {
                 opening: tokio::sync::Mutex::new(()),
                 in_flight: Semaphore::new(self.in_flight_max),
                 tracking: Tracking::new(),
+                doublings: AtomicU32::new(0),
             })
         });
         let session = Arc::clone(session);
@@ -99,6 +103,8 @@ struct GroupSession {
     opening: tokio::sync::Mutex<()>,
     in_flight: Semaphore,
     tracking: Tracking,
+    /// How often the limit of an attempt has been doubled, because the group is slow.
+    doublings: AtomicU32,
 }
 
 impl GroupSession {
@@ -188,7 +194,7 @@ impl RoutedChannel {
         let ttl = SessionTtl::from_duration(self.timeouts.session_ttl);
         loop {
             let Some(session) = self.session.state().start_open() else { return Ok(()) };
-            let limit = deadline.min(after(time::now(), self.timeouts.attempt));
+            let limit = deadline.min(after(time::now(), self.attempt_limit()));
             let outcome = self.send(Operation::Open(session, ttl), limit).await;
             self.session.state().answered(outcome.is_ok());
 
@@ -204,6 +210,36 @@ impl RoutedChannel {
         }
     }
 
+    fn attempt_limit(&self) -> Duration {
+        self.timeouts.attempt.saturating_mul(1 << self.session.doublings.load(Ordering::Relaxed))
+    }
+
+    /// Makes one attempt, and adjusts the limit. With a fixed one, a group whose disks are slower than
+    /// that could never be reached.
+    async fn attempt(&self, operation: Operation, timeout: Duration) -> Outcome {
+        let doublings = self.session.doublings.load(Ordering::Relaxed);
+        let began = (doublings > 0).then(time::now);
+        let outcome = self.route.attempt(self.group, operation, timeout).await;
+
+        let is_quick =
+            |began| time::now().saturating_duration_since(began) < self.timeouts.attempt / 2;
+        match outcome {
+            Err(
+                ClientError::Unknown(Uncertainty::Timeout)
+                | ClientError::Rejected(Rejection::TimedOut),
+            ) => {
+                self.session
+                    .doublings
+                    .fetch_max(DOUBLINGS_MAX.min(doublings + 1), Ordering::Relaxed);
+            }
+            Ok(_) if began.is_some_and(is_quick) => {
+                self.session.doublings.store(0, Ordering::Relaxed)
+            }
+            _ => {}
+        }
+        outcome
+    }
+
     /// Sends the same operation until its outcome is final or the deadline is near.
     pub(crate) async fn send(&self, operation: Operation, deadline: Instant) -> Outcome {
         let is_repeatable = !matches!(operation, Operation::Command(None, _) | Operation::Open(..));
@@ -211,8 +247,8 @@ impl RoutedChannel {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let left = deadline.saturating_duration_since(time::now());
-            let timeout = if is_repeatable { left.min(self.timeouts.attempt) } else { left };
-            let outcome = self.route.attempt(self.group, operation.clone(), timeout).await;
+            let timeout = if is_repeatable { left.min(self.attempt_limit()) } else { left };
+            let outcome = self.attempt(operation.clone(), timeout).await;
 
             let (error, may_retry) = match (outcome, uncertainty) {
                 (Err(ClientError::Unknown(_)), _) if operation.is_read() => {
@@ -247,4 +283,37 @@ impl RoutedChannel {
 /// Returns whether to retry after a rejection, instead of passing it to the caller.
 fn is_transient(rejection: &Rejection) -> bool {
     rejection.is_unavailable() || *rejection == Rejection::Superseded
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::Slot;
+
+    use super::*;
+    use crate::low_level::remote::wire::Done;
+
+    /// A group that needs this long for each request. It answers at once what would happen.
+    struct SlowGroup(Duration);
+
+    #[async_trait]
+    impl Route for SlowGroup {
+        async fn attempt(&self, _: GroupId, _: Operation, timeout: Duration) -> Outcome {
+            if timeout < self.0 {
+                return Err(ClientError::Unknown(Uncertainty::Timeout));
+            }
+            Ok(Done { slot: Slot::FIRST, payload: bytes::Bytes::new() })
+        }
+    }
+
+    #[tokio::test]
+    async fn group_that_is_slower_than_an_attempt_is_reached() {
+        let attempt = Duration::from_secs(2);
+        let sessions =
+            Sessions::new(Timeouts { attempt_min: None, attempt, session_ttl: attempt }, 1);
+        let channel = sessions.channel(GroupId::new(1), Arc::new(SlowGroup(attempt * 3)));
+
+        let outcome = channel.call(CallKind::ExactlyOnce(Payload::default()), attempt * 10).await;
+        assert!(outcome.is_ok(), "{outcome:?}");
+        assert_eq!(channel.attempt_limit(), attempt, "a quick answer restores the limit");
+    }
 }

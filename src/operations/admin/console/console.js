@@ -7,10 +7,10 @@
  * @typedef {{name: string, severity: string, cause: string, remedy: string}} Problem
  * @typedef {{role: string, release: string, connected: number[], room: string, stopped: ?string}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,
- *   memory_bytes: ?number, replicas: number, leads: number}} Report
+ *   memory_bytes: ?number, replicas: number, leads: number}} NodeReport
  * @typedef {{id: number, address: string, is_voter: boolean, is_connected: boolean,
  *   is_earlier_release: boolean, silence: ?string, round_trip_us: ?number, behind: ?number,
- *   known: ?{machine: number}, report: ?Report}} Member
+ *   known: ?{machine: number}, report: ?NodeReport}} Member
  * @typedef {{group: number, kind: string, voters: number[], is_unavailable: boolean, problem: string}} Group
  * @typedef {{proposed: number, applied: number, reads: number, commits: number, commit_us: number,
  *   elections: number}} Activity

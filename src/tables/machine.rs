@@ -7,6 +7,7 @@
 
 use core::fmt;
 use core::marker::PhantomData;
+use core::time::Duration;
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use super::store::Store;
 use super::transaction::Transaction;
 use super::view::View;
 use super::{TableApp, inspect};
-use crate::app::inspect::program;
+use crate::app::inspect::{cpu_time, program};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
 use crate::base::blocking::spawn_blocking;
@@ -43,6 +44,17 @@ pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot 
     place or one node at a time; start the `App` again, take a backup while it runs, and restore that \
     into empty directories for this program (docs/tables.md, \"Moving from an App\")";
 
+/// Commands and reads wait while a migration takes a step, so it should take no longer than this.
+const STEP_TIME: Duration = Duration::from_millis(50);
+const FIRST_STEP_ROWS: u16 = 8;
+
+/// Returns the most rows for the step after one of this cost. A long key or a slow function can make
+/// a row take thousands of times as long as usual.
+fn next_step_rows(rows: u16, cost: Duration) -> u16 {
+    let in_time = u128::from(rows) * STEP_TIME.as_micros() / cost.as_micros().max(1);
+    u16::try_from(in_time).unwrap_or(u16::MAX).min(rows.saturating_mul(2)).max(1)
+}
+
 /// The [`StateMachine`] that runs a [`TableApp`]. It also names such an app in the handles:
 /// `AppNode<Tables<Ledger>>`, `connect::<Tables<Ledger>>` and `host.group::<Tables<Ledger>>`.
 pub struct Tables<A> {
@@ -50,6 +62,8 @@ pub struct Tables<A> {
     audited: Arc<Audited>,
     /// Why the last step of a migration has stopped at a row.
     obstacle: Option<String>,
+    /// The most rows that a step is expected to pass in [`STEP_TIME`].
+    step_rows_max: u16,
     queries: QueryHandler<View>,
     readers: Readers,
     app: PhantomData<fn() -> A>,
@@ -87,6 +101,7 @@ impl<A: TableApp> Tables<A> {
             store,
             audited: audited.into(),
             obstacle: None,
+            step_rows_max: FIRST_STEP_ROWS,
             queries,
             readers: Readers::new(),
             app: PhantomData,
@@ -171,7 +186,8 @@ impl<A: TableApp> StateMachine for Tables<A> {
             return None;
         }
         let status = self.view().migration_status(self.store.buffer_bytes)?;
-        Some(MigrationStatus { obstacle: self.obstacle.clone(), ..status })
+        let step_rows = status.step_rows.min(self.step_rows_max);
+        Some(MigrationStatus { step_rows, obstacle: self.obstacle.clone(), ..status })
     }
 
     fn apply_migration_step(
@@ -180,8 +196,15 @@ impl<A: TableApp> StateMachine for Tables<A> {
         clock: LogClock,
         rows: u16,
     ) -> BoxFuture<'_, ()> {
-        let step = move |tx: &mut Transaction, cx: &Context| A::migration_step(tx, cx, rows).err();
-        async move { self.obstacle = self.apply_slot(slot, clock, step).await }.boxed()
+        let step = move |tx: &mut Transaction, cx: &Context| {
+            let began = cpu_time();
+            (A::migration_step(tx, cx, rows).err(), cpu_time().saturating_sub(began))
+        };
+        Box::pin(async move {
+            let (obstacle, cost) = self.apply_slot(slot, clock, step).await;
+            self.obstacle = obstacle;
+            self.step_rows_max = next_step_rows(rows, cost);
+        })
     }
 
     async fn query(&self, read: Read<View>) -> Answer {
@@ -267,5 +290,16 @@ impl<A: TableApp> StateMachine for Tables<A> {
         let discarded = spawn_blocking(move || store.discard()).await.map_err(io::Error::from);
         discarded.flatten().map_err(SnapshotError::Io)?;
         self.restore(slot, from).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_double_while_they_are_quick_and_shrink_at_once() {
+        let after = |millis| next_step_rows(100, Duration::from_millis(millis));
+        assert_eq!([0, 40, 500, 60_000].map(after), [200, 125, 10, 1]);
     }
 }

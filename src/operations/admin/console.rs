@@ -192,7 +192,7 @@ mod tests {
             sleep(PAUSE * viewer / viewers).await;
             for _ in 0..30 {
                 let began = Instant::now();
-                console.get("/console.json", || false).await.unwrap();
+                console.get("/console.json", || false).await.expect("a page of the console");
                 assert!(began.elapsed() < PAUSE * 2);
                 sleep(PAUSE).await;
             }

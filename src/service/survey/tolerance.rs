@@ -73,10 +73,11 @@ mod tests {
         ];
 
         for rule in rules {
-            let quorums = QuorumSystem::new(5, rule).unwrap();
+            let quorums = QuorumSystem::new(5, rule).expect("a valid rule");
             for up in 0..32 {
                 let fatal = (0..32_u32).filter(|failed| !is_quorum(&quorums, set(up & !failed)));
-                let fewest = fatal.map(|failed| failed.count_ones() as usize).min().unwrap();
+                let fewest =
+                    fatal.map(|failed| failed.count_ones() as usize).min().expect("all can fail");
                 assert_eq!(
                     survived(&quorums, set(up)),
                     fewest.checked_sub(1),

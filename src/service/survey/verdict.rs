@@ -64,6 +64,9 @@ pub(super) fn judge(mut report: ClusterReport) -> ClusterReport {
             Some("some groups have no quorum")
         }
         (_, None) => Some("the cluster has no quorum"),
+        (Some(_), Some(_)) if !report.members.iter().any(SurveyedMember::is_ready) => {
+            Some("no member serves")
+        }
         (Some(_), Some(_)) => None,
     };
 

@@ -89,8 +89,8 @@ async fn serve(site: &Site, node: &Node, failures: &RefCell<String>, mut rng: Rn
 
     let pause_after = async |group, what, error| {
         let seconds = site.now().as_secs();
-        *failures.borrow_mut() +=
-            &format!("\n    {seconds} s: a {what} of {group} failed: {error}");
+        let line = format!("\n    {seconds} s: a {what} of {group} failed: {error}");
+        failures.borrow_mut().push_str(&line);
         sleep(POLL).await;
     };
     for group in groups_of(site, node) {

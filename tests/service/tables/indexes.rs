@@ -22,6 +22,8 @@ use super::map::apply;
 
 type Tags = Vec<String>;
 type Model = BTreeMap<u16, Tags>;
+/// A key of the index, and the row's own.
+type Entry = ((String, u8), u16);
 
 const NOTES: Table<u16, Tags> = Table::new("notes");
 const MOVED: Table<(String, u16), Tags> = Table::new("moved");
@@ -87,11 +89,11 @@ impl TableApp for Notes {
                 Step::Insert(id, tags) if has_moved => tx.insert(MOVED, &moved_key(id), &tags),
                 Step::Insert(id, tags) => tx.insert(NOTES, &id, &tags),
                 Step::RemoveRange(from, to) if has_moved => {
-                    _ = tx.retain(MOVED, |(_, id), _| !(from..to).contains(id))
+                    _ = tx.retain(MOVED, |(_, id), _| !(from..to).contains(id));
                 }
                 Step::RemoveRange(from, to) => _ = tx.remove_range(NOTES, from..to),
                 Step::RemoveUntagged if has_moved => {
-                    _ = tx.retain(MOVED, |_, tags| !tags.is_empty())
+                    _ = tx.retain(MOVED, |_, tags| !tags.is_empty());
                 }
                 Step::RemoveUntagged => _ = tx.retain(NOTES, |_, tags| !tags.is_empty()),
                 Step::Fail => return Err(()),
@@ -187,7 +189,7 @@ fn check_index(rng: &mut Rng, view: &View, model: &Model) {
     let entries =
         model.iter().flat_map(|(id, tags)| derive(tags).into_iter().map(|key| (key, *id)));
     let entries: BTreeSet<_> = entries.collect();
-    let filtered = |keep: &dyn Fn(&((String, u8), u16)) -> bool| -> Vec<_> {
+    let filtered = |keep: &dyn Fn(&Entry) -> bool| -> Vec<_> {
         let kept = entries.iter().filter(|entry| keep(entry));
         kept.map(|entry| (entry.clone(), model[&entry.1].clone())).collect()
     };

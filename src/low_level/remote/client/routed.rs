@@ -233,7 +233,7 @@ impl RoutedChannel {
                     .fetch_max(DOUBLINGS_MAX.min(doublings + 1), Ordering::Relaxed);
             }
             Ok(_) if began.is_some_and(is_quick) => {
-                self.session.doublings.store(0, Ordering::Relaxed)
+                self.session.doublings.store(0, Ordering::Relaxed);
             }
             _ => {}
         }

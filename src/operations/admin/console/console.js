@@ -149,7 +149,7 @@ function problems({ members }) {
   const merged = new Map();
   for (const { id, silence, report } of members) {
     const remedy = "start it or check its network. If it is gone for good, replace it";
-    const silent = { name: "no_answer", severity: "unready", cause: silence, remedy };
+    const silent = { name: "no_answer", severity: "unready", cause: silence ?? "", remedy };
     for (const problem of silence === null ? (report?.health.problems ?? []) : [silent]) {
       const key = JSON.stringify(problem);
       merged.set(key, { problem, ids: [...(merged.get(key)?.ids ?? []), id] });

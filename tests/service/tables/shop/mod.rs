@@ -93,14 +93,14 @@ fn waiter_runs_again_only_for_the_tables_that_it_read() {
             orders_of(view, "ada", None).pop()
         });
 
-        let writing = async {
+        let commands = async {
             for _ in 0..10 {
                 sleep(Duration::from_millis(100)).await;
                 execute_all(&node, [restock("tea", 1)]).await;
             }
             execute_all(&node, [reserve(7, 600)]).await;
         };
-        assert_eq!(tokio::join!(waiting, writing).0.unwrap().0, 7);
+        assert_eq!(tokio::join!(waiting, commands).0.unwrap().0, 7);
         assert_eq!(runs.load(Ordering::Relaxed), 2);
     });
 }

@@ -63,7 +63,7 @@ impl TableApp for Shop {
     fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<(), Error> {
         match command {
             Command::Restock { item, count } => {
-                set_stock(tx, &item, stock(tx, &item).saturating_add(count))
+                set_stock(tx, &item, stock(tx, &item).saturating_add(count));
             }
             Command::Reserve { id, .. } if tx.contains(ORDERS, &id) => {
                 return Err(Error::IdIsTaken);

@@ -69,7 +69,7 @@ async fn dump_prints_an_app_from_a_file_a_backup_and_a_stopped_node() {
     let host = hosts::start(&hosts::settings(dir.path(), 1, 1)).await.remove(0);
     hosts::create(&host, 1..=1, "counter").await;
     let counter = host.group::<Counter>(GroupId::new(1)).await.unwrap();
-    counter.execute(41).await.unwrap();
+    counter.execute(40).await.unwrap();
     fs::create_dir(dir.path().join("backups")).unwrap();
     operator.prints("export --group 1 1 file", "backup of cluster").await;
     operator.prints("backup 1 backups", "file://").await;

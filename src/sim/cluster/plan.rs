@@ -124,6 +124,8 @@ pub enum Action {
     BackupBehind,
     /// Loses a voter while another needs a copy, for which the disks may be too full.
     FailBesideLaggard,
+    /// Starts an empty node under the host name of a member that keeps running.
+    ReuseName,
 }
 
 impl Action {
@@ -137,8 +139,14 @@ impl Action {
     }
 
     /// Returns the kinds that are another kind under other circumstances.
-    pub const fn variants() -> [Self; 4] {
-        [Self::RestoreElsewhere, Self::RecoverDamaged, Self::BackupBehind, Self::FailBesideLaggard]
+    pub const fn variants() -> [Self; 5] {
+        [
+            Self::RestoreElsewhere,
+            Self::RecoverDamaged,
+            Self::BackupBehind,
+            Self::FailBesideLaggard,
+            Self::ReuseName,
+        ]
     }
 
     /// Returns the kind whose place a variant takes in a plan, or else this one.
@@ -149,6 +157,7 @@ impl Action {
             Self::RecoverDamaged => Self::Recover,
             Self::BackupBehind => Self::Backup,
             Self::FailBesideLaggard => Self::Down,
+            Self::ReuseName => Self::Add,
             other => other,
         }
     }
@@ -158,7 +167,11 @@ impl Action {
     pub(crate) fn is_exclusive(self) -> bool {
         matches!(
             self,
-            Self::CloneDirectory | Self::OldCopy | Self::Settle | Self::FailBesideLaggard
+            Self::CloneDirectory
+                | Self::OldCopy
+                | Self::Settle
+                | Self::FailBesideLaggard
+                | Self::ReuseName
         )
     }
 
@@ -193,7 +206,8 @@ impl Action {
             Self::RestoreElsewhere
             | Self::RecoverDamaged
             | Self::BackupBehind
-            | Self::FailBesideLaggard => self.base().weight(),
+            | Self::FailBesideLaggard
+            | Self::ReuseName => self.base().weight(),
             Self::Promote
             | Self::Upgrade
             | Self::RollBack
@@ -256,10 +270,12 @@ impl Action {
         let needs_disk =
             matches!(self, Self::DeleteState | Self::RecoverDamaged | Self::FailBesideLaggard);
 
+        let needs_names = matches!(self, Self::StaleNames | Self::ReuseName);
+
         (!needs_groups || created.is_some())
             && (self != Self::Export || created.is_none())
             && (!needs_disk || [main, created].contains(&Some(Kind::OnDisk)))
-            && (self != Self::StaleNames || setup.naming == Naming::HostNames)
+            && (!needs_names || setup.naming == Naming::HostNames)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Procedures under other circumstances: on new machines, after damage, and beside a replica that lags.
+//! Procedures under other circumstances: on new machines, under a name in use, and beside a replica that lags.
 
 use core::time::Duration;
 use std::path::Path;
@@ -87,10 +87,10 @@ pub(super) async fn back_up_behind(site: &Site, rng: &mut Rng) -> Done {
 
     let mut is_done = false;
     for other in others {
-        site.world.set_link_delay(&node.machine, &other.machine, LAG);
+        site.world.set_link_delay(&other.machine, &node.machine, LAG);
         serves_all_groups(site, other, rng).await;
         let saved = back_up(site, node, true).await;
-        site.world.set_link_delay(&node.machine, &other.machine, Duration::ZERO);
+        site.world.set_link_delay(&other.machine, &node.machine, Duration::ZERO);
 
         let Some(saved) = saved else { continue };
         let disk = saved.disk.as_ref().expect("the backup is in a directory");
@@ -111,6 +111,31 @@ pub(super) async fn back_up_behind(site: &Site, rng: &mut Rng) -> Done {
         }
     }
     Some(is_done)
+}
+
+/// Points a running member's name to an empty node, which must not take the member's place.
+pub(super) async fn reuse_name(site: &Site, rng: &mut Rng) -> Done {
+    let [member, witness, ..] = site.shuffled(rng)[..] else { return None };
+    let id = member.id()?;
+    let is_member = || witness.seen().map(|seen| seen.membership.members().any(|one| one.id == id));
+    is_member().filter(|is_member| *is_member)?;
+
+    let joiner = site.provision(Role::Stray)?;
+    let _disturbance = site.disturb();
+    site.note(format_args!("  the name of {member} leads to {joiner}"));
+    let own_address = joiner.address.replace(member.address());
+    site.correct_name(joiner);
+    site.start_with(joiner, site.config());
+
+    if site.wait(PATIENCE, || is_member() == Some(false)).await {
+        site.check(Err(Check::Remedies.broken("a joiner displaces a running member", member)));
+    }
+
+    site.retire(joiner);
+    joiner.address.replace(own_address);
+    site.correct_name(member);
+    site.note_readdressing(Duration::ZERO);
+    Some(true)
 }
 
 /// Returns the three nodes of a cluster in which each of them votes in every group.

@@ -133,6 +133,7 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::RecoverDamaged => disasters::recover(site, true, rng).boxed_local(),
         Action::BackupBehind => circumstances::back_up_behind(site, rng).boxed_local(),
         Action::FailBesideLaggard => circumstances::fail_beside_laggard(site, rng).boxed_local(),
+        Action::ReuseName => circumstances::reuse_name(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),
     }
 }

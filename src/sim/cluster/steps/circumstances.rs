@@ -166,7 +166,11 @@ pub(super) async fn fail_beside_laggard(site: &Site, rng: &mut Rng) -> Done {
     absence.end();
 
     let deadline = site.now() + COPY_TIME;
-    while !serves_all_groups(site, source, rng).await {
+    // A replica can vote before it has its copy, so the source alone would serve for a while.
+    while !(serves_all_groups(site, source, rng).await
+        && serves_all_groups(site, laggard, rng).await
+        && laggard.is_ready())
+    {
         let problems = source.health().into_iter().flat_map(|health| health.problems);
         let health = problems.map(|problem| problem.to_string()).collect::<Vec<_>>().join("\n  ");
         if site.now() > deadline {

@@ -10,6 +10,7 @@ use crate::run::{SECRET, Site};
 use crate::support::client::Answer;
 
 const LAST_SUCCESS: &str = "paxos_backup_last_success_timestamp_seconds ";
+const PROBLEM: &str = r#"paxos_problem{name="backup_failed",severity="warning"} "#;
 
 type Variables = [(&'static str, String)];
 
@@ -44,8 +45,27 @@ fn wait_for_metric(site: &Site, node: u16, name: &str) {
 }
 
 #[test]
+fn follower_warns_while_the_leader_has_no_schedule() {
+    let site = Site::new();
+    let variables = [("PAXOS_BACKUP_URL", format!("file://{}", site.dir(9).display()))];
+    let [first, second, third] = [1, 2, 3].map(|node| start(&site, node, &[]));
+    site.wait_for_answer(3, "SET a 1", &Answer::ok());
+
+    drop(third);
+    site.wait_for_answer(1, "SET a 2", &Answer::ok());
+    let _third = start(&site, 3, &variables);
+    wait_for_metric(&site, 3, PROBLEM);
+    let health = String::from_utf8(ask("health", &site.dir(3), &[]).stdout).unwrap();
+    assert!(health.contains("leads without a schedule"), "{health}");
+
+    drop([first, second]);
+    let _others = [1, 2].map(|node| start(&site, node, &variables));
+    wait_for("a backup", || backups(&variables).pop());
+    wait_for("the end of the warning", || metric(&site, 3, PROBLEM).is_none().then_some(()));
+}
+
+#[test]
 fn failing_destination_is_reported_and_a_restart_does_not_repeat_a_backup() {
-    const PROBLEM: &str = r#"paxos_problem{name="backup_failed",severity="warning"} "#;
     let site = Site::new();
     let dir = site.dir(9);
     fs::write(&dir, "not a directory").unwrap();

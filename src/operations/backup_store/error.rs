@@ -24,13 +24,15 @@ pub enum ArchiveError {
         error: io::Error,
     },
     /// No complete backup is at this URL.
-    #[error("{0} holds no complete backup: check the URL")]
+    #[error("{0} holds no complete backup: check the URL, and the warnings in `paxosctl health`")]
     NoBackup(String),
     /// Every backup at this URL is later than the time that was asked for.
     #[error("{0} holds no backup from before that time: see `paxosctl backups`")]
     NoEarlierBackup(String),
     /// It is not certain which backup is the newest.
-    #[error("{url} {reason}: give the URL of one backup, as `paxosctl backups` lists them")]
+    #[error(
+        "{url} {reason}: give the URL of one backup or of its cluster's folder; `paxosctl backups` lists them"
+    )]
     Ambiguous {
         /// The URL that was searched.
         url: String,

@@ -1,8 +1,10 @@
 //! Scheduled backups: `taking` writes them, and `upkeep` reads them back and deletes old ones.
+//! On a follower, `leader` checks that the leader has a schedule too.
 //!
-//! Both loops run on every node, and act on group 0's leader. Neither waits for the other, so a
+//! The loops run on every node, and the first two act on group 0's leader. None waits for another, so a
 //! deletion that hangs delays no backup, and a full destination is still cleaned up.
 
+mod leader;
 mod leftovers;
 mod taking;
 mod upkeep;
@@ -32,10 +34,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum Work {
     Taking,
+    /// Taking them on the leader, as a follower sees it.
+    Leading,
     Deleting,
 }
 
-/// What the two loops share.
+/// What the loops share.
 struct Schedule<'a> {
     backups: &'a Backups,
     node: &'a AnyReplica,
@@ -71,7 +75,11 @@ pub(crate) async fn run(backups: Arc<Backups>, options: BackupOptions) {
     let loops = async {
         // A node that never becomes ready, as on a full disk, should still try.
         let _ready = timeout(PAUSE_MAX, backups.state.ready()).await;
-        tokio::join!(Box::pin(taking::run(&schedule)), Box::pin(upkeep::run(&schedule)));
+        tokio::join!(
+            Box::pin(taking::run(&schedule)),
+            Box::pin(upkeep::run(&schedule)),
+            Box::pin(leader::watch(&schedule)),
+        );
     };
     tokio::select! {
         () = backups.state.closing() => {}
@@ -100,7 +108,9 @@ impl Schedule<'_> {
 
         let problems = &self.backups.state.problems;
         let cause = match errors.first_key_value() {
-            Some((Work::Taking, error)) => format!("scheduled backups fail: {error}"),
+            Some((Work::Taking | Work::Leading, error)) => {
+                format!("scheduled backups fail: {error}")
+            }
             Some((Work::Deleting, error)) => format!("old backups are not deleted: {error}"),
             None => return problems.clear(FAILED),
         };

@@ -1,5 +1,6 @@
 //! Reads of an app's state: closures in the same process, and [`Query`] values from remote clients.
 
+use core::any::type_name;
 use core::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -151,7 +152,12 @@ impl fmt::Debug for Answer {
 type Handler<A> = fn(&A, &[u8]) -> Result<Vec<u8>, CodecError>;
 
 /// The [`Query`] type that a node answers. It can be set while the node runs.
-pub(crate) struct QueryHandler<A>(Arc<RwLock<Option<Handler<A>>>>);
+pub(crate) struct QueryHandler<A>(Arc<RwLock<Option<Served<A>>>>);
+
+struct Served<A> {
+    type_name: &'static str,
+    handler: Handler<A>,
+}
 
 impl<A> QueryHandler<A> {
     pub(crate) fn new() -> Self {
@@ -165,11 +171,23 @@ impl<A> QueryHandler<A> {
             let query = query.map_err(|error| CodecError(format!("{UNREAD_QUERY}{error}")))?;
             cbor::encode(&query.answer(state))
         };
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+        let type_name = type_name::<Q>();
+
+        let mut served = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let replaced = served.replace(Served { type_name, handler }).map(|old| old.type_name);
+        if let Some(replaced) = replaced.filter(|replaced| *replaced != type_name) {
+            tracing::warn!(
+                "a node serves one query type, so `{type_name}` replaces `{replaced}`; to answer \
+                 both, make them variants of one enum"
+            );
+        }
     }
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
-        let handler = *self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let served = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let handler = served.as_ref().map(|served| served.handler);
+        drop(served);
+
         let unset = "this node answers no remote queries; give it a `paxos::app::Query` type with \
                      `serve_queries` or, for a created group, `Kinds::queries`";
         handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query)

@@ -20,7 +20,7 @@ use paxos_core::ids::{LogClock, Slot};
 use super::audit::Audited;
 use super::database::file_bytes;
 use super::image::export;
-use super::reads::Readers;
+use super::reads::{ReadBatch, Readers};
 use super::restore::restore;
 use super::schema::Schema;
 use super::scrub::Scrubber;
@@ -37,7 +37,7 @@ use crate::types::codec::CodecError;
 use crate::types::error::Rejection;
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::{
-    Batch, MigrationStatus, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
+    AnswerQueries, Batch, MigrationStatus, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
 
 pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
@@ -113,8 +113,8 @@ impl<A: TableApp> Tables<A> {
         self.store.view()
     }
 
-    fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, QueryFailure>> {
-        self.readers.clone().answer(self.store.watched_view(), read, self.queries.clone()).boxed()
+    fn new_batch(&self) -> ReadBatch {
+        ReadBatch::new(self.readers.clone(), self.store.watched_view(), self.queries.clone())
     }
 
     /// Runs `change` on a thread, as the content of one slot.
@@ -209,14 +209,14 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn query(&self, read: Read<View>) -> Answer {
         let failed = |rejection: Rejection| Answer::new(Err(CodecError(rejection.to_string())));
-        self.read(read).await.map_err(Rejection::from).unwrap_or_else(failed)
+        self.new_batch().answer_one(read).await.map_err(Rejection::from).unwrap_or_else(failed)
     }
 
-    fn query_beside(
-        &self,
-        read: &Read<View>,
-    ) -> Option<BoxFuture<'static, Result<Answer, QueryFailure>>> {
-        Some(self.read(read.clone()))
+    fn query_beside(&self) -> Option<AnswerQueries<Read<View>, Answer>> {
+        let batch = self.new_batch();
+        Some(Box::new(|reads, mut callers| {
+            async move { batch.answer(reads, &mut *callers).await }.boxed()
+        }))
     }
 
     fn state_access(&self) -> Option<StateAccess> {

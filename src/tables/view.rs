@@ -71,6 +71,22 @@ impl View {
         }
     }
 
+    /// Returns another view of the same state, for reads that `caller` waits for.
+    pub(super) fn for_caller(&self, caller: Arc<dyn Caller>) -> Self {
+        Self {
+            level: self.level,
+            watched: self.watched.clone(),
+            caller: Some(caller),
+            ..Self::new(self.state.clone(), Arc::clone(&self.schema), self.dir.clone())
+        }
+    }
+
+    /// Prepares the view for another read, and returns the failure of the last one.
+    pub(super) fn end_read(&mut self) -> Option<io::Error> {
+        *self.tables_read.get_mut() = 0;
+        self.failure.take()
+    }
+
     /// Returns the value of a key.
     pub fn get<K: Key, V: Value>(
         &self,

@@ -12,6 +12,7 @@
 //! - Requests time out even while the state machine is working, as long as it yields.
 
 mod audit;
+mod beside;
 mod copies;
 mod damage;
 mod images;

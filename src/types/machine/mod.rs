@@ -239,12 +239,10 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Begins a query that then runs beside later batches, in place of [`StateMachine::query`].
+    /// Captures the state for queries that then run beside later batches, in place of
+    /// [`StateMachine::query`].
     #[doc(hidden)]
-    fn query_beside(
-        &self,
-        _query: &Self::Query,
-    ) -> Option<BoxFuture<'static, Result<Self::Answer, QueryFailure>>> {
+    fn query_beside(&self) -> Option<AnswerQueries<Self::Query, Self::Answer>> {
         None
     }
 
@@ -389,6 +387,24 @@ pub struct MigrationStatus {
     pub(crate) adds_data: bool,
     /// Why the last step has stopped at a row.
     pub(crate) obstacle: Option<String>,
+}
+
+/// Answers several queries from one state, and ends when none of their callers waits.
+#[doc(hidden)]
+pub type AnswerQueries<Q, A> =
+    Box<dyn FnOnce(Vec<Q>, Box<dyn QueryCallers<A>>) -> BoxFuture<'static, ()> + Send>;
+
+/// The callers of queries that run beside the apply task, by the position of their queries.
+#[doc(hidden)]
+pub trait QueryCallers<A>: Send {
+    /// Sends an answer, unless that caller no longer waits.
+    fn answer(&mut self, position: usize, answer: Result<A, QueryFailure>);
+
+    /// Returns whether a caller still waits. One whose time is up gets its error here.
+    fn is_waiting(&mut self, position: usize) -> bool;
+
+    /// Returns whether no caller waits.
+    fn is_empty(&self) -> bool;
 }
 
 /// Why a query that ran beside the apply task has no answer.

@@ -1,25 +1,19 @@
 //! Answers clients: the replies to applied commands, and the reads that have become due.
 
-use core::time::Duration;
-use std::sync::Arc;
-
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 use paxos_core::value::Command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Applier;
-use crate::runtime::pipeline::admission::ClientBucket;
-use crate::runtime::pipeline::reply::{AnswerSender, Failed, Query, ReplySender, Waiter};
+use super::beside::ReadsBeside;
+use crate::runtime::pipeline::reply::{Failed, Query, ReplySender, Waiter};
 use crate::runtime::pipeline::run::{Callers, Retry};
 use crate::runtime::pipeline::session::{RequestPosition, opens};
 use crate::runtime::pipeline::waiters::Waiting;
-use crate::runtime::shared::Shared;
 use crate::runtime::worker::dedup::Disposition;
 use crate::types::error::{ClientError, Rejection, StopReason};
-use crate::types::machine::{QueryFailure, StateMachine};
+use crate::types::machine::StateMachine;
 use crate::types::request::Applied;
 
 impl<M: StateMachine> Applier<M> {
@@ -149,38 +143,42 @@ impl<M: StateMachine> Applier<M> {
 
         self.inbox.begin_read_pass(slot);
         let due = self.inbox.reads_due(slot);
+        // This loop never waits for such reads, so they all see the state that is captured here.
+        let answer_queries = (due > 0).then(|| self.machine.query_beside()).flatten();
+        let mut beside = answer_queries.map(|answer| ReadsBeside::new(answer, &self.inbox, due));
+
         for _ in 0..due {
             // Take one at a time, so that timeouts and shutdown still reach the others.
             let Some(read) = self.inbox.next_read(slot) else { break };
-            let permit = Permit(Arc::clone(&self.inbox.shared), read.load.bucket);
+            let shared = &self.inbox.shared;
+            let bucket = read.load.bucket;
 
-            let Query { query, reply_tx } = match read.waiter {
+            let query = match read.waiter {
                 Waiter::Query(query) => Query::<M::Query, M::Answer>::downcast(query),
                 Waiter::Session(barrier) => {
-                    drop(permit);
+                    shared.admission.release(bucket, 1);
                     // The caller may have stopped waiting.
                     let _ = barrier.send(Ok(slot));
                     continue;
                 }
                 Waiter::Command(_) | Waiter::Group(_) => unreachable!("a command is not a read"),
             };
-            if reply_tx.is_closed() {
+
+            let is_refused =
+                query.reply_tx.is_closed() || shared.is_diverged() || shared.is_damaged();
+            if let Some(beside) = beside.as_mut().filter(|_| !is_refused) {
+                beside.push(query, read.deadline, bucket);
                 continue;
             }
 
-            if self.inbox.shared.is_diverged() || self.inbox.shared.is_damaged() {
+            shared.admission.release(bucket, 1);
+            let Query { query, reply_tx } = query;
+            if is_refused {
                 // The caller may have stopped waiting.
                 let _ = reply_tx.send(Err(ClientError::Rejected(Rejection::Diverged)));
                 continue;
             }
 
-            if let Some(answering) = self.machine.query_beside(&query) {
-                let time_left = read.deadline.since(self.inbox.clock.now());
-                spawn(answer_beside(answering, time_left, reply_tx, permit).boxed());
-                continue;
-            }
-
-            drop(permit);
             let answered = self.inbox.drive(self.machine.query(query)).await;
             let answered = answered.map_err(|what| {
                 // A query changes no state, so the node keeps running. Otherwise a client that
@@ -203,40 +201,10 @@ impl<M: StateMachine> Applier<M> {
             self.inbox.yield_now().await;
         }
 
+        if let Some(beside) = beside {
+            beside.start();
+        }
         self.inbox.advance_read_pass(due);
         Ok(())
     }
-}
-
-/// A read's admission. Queries that run beside the apply task keep it, which limits their number.
-struct Permit(Arc<Shared>, ClientBucket);
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.admission.release(self.1, 1);
-    }
-}
-
-/// Not generic, so that tokio's task code is compiled once.
-fn spawn(task: BoxFuture<'static, ()>) {
-    tokio::spawn(task);
-}
-
-async fn answer_beside<T>(
-    answering: BoxFuture<'static, Result<T, QueryFailure>>,
-    time_left: Duration,
-    mut reply_tx: AnswerSender<T>,
-    permit: Permit,
-) {
-    let answered = tokio::select! {
-        biased;
-        () = reply_tx.closed() => return,
-        answered = answering => answered.map_err(Rejection::from),
-        () = tokio::time::sleep(time_left) => Err(Rejection::TimedOut),
-    };
-    let answered = if permit.0.is_damaged() { Err(Rejection::Diverged) } else { answered };
-    drop(permit);
-
-    // The caller may have stopped waiting.
-    let _ = reply_tx.send(answered.map_err(ClientError::Rejected));
 }

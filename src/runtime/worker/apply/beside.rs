@@ -1,0 +1,107 @@
+//! Hands the reads of one pass to a state machine that answers them beside later batches.
+//!
+//! # Invariants
+//!
+//! - A read keeps its admission until it is answered, which limits the number of such reads.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use paxos_core::ids::Time;
+
+use super::inbox::ApplyInbox;
+use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::pipeline::reply::{AnswerSender, Query};
+use crate::runtime::shared::Shared;
+use crate::types::error::{ClientError, Rejection};
+use crate::types::machine::{AnswerQueries, QueryCallers, QueryFailure};
+
+/// The reads that will be answered from one state.
+pub(super) struct ReadsBeside<Q, A> {
+    answer_queries: AnswerQueries<Q, A>,
+    queries: Vec<Q>,
+    callers: Callers<A>,
+}
+
+impl<Q, A: Send + 'static> ReadsBeside<Q, A> {
+    pub(super) fn new(
+        answer_queries: AnswerQueries<Q, A>,
+        inbox: &ApplyInbox,
+        capacity: usize,
+    ) -> Self {
+        let shared = Arc::clone(&inbox.shared);
+        let callers = Callers { shared, by_position: Vec::with_capacity(capacity), waiting: 0 };
+        Self { answer_queries, queries: Vec::with_capacity(capacity), callers }
+    }
+
+    pub(super) fn push(&mut self, query: Query<Q, A>, deadline: Time, bucket: ClientBucket) {
+        self.queries.push(query.query);
+        self.callers.by_position.push(Some(Caller { reply_tx: query.reply_tx, deadline, bucket }));
+        self.callers.waiting += 1;
+    }
+
+    pub(super) fn start(self) {
+        if !self.queries.is_empty() {
+            spawn((self.answer_queries)(self.queries, Box::new(self.callers)));
+        }
+    }
+}
+
+/// Not generic, so that tokio's task code is compiled once.
+fn spawn(task: BoxFuture<'static, ()>) {
+    tokio::spawn(task);
+}
+
+struct Callers<A> {
+    shared: Arc<Shared>,
+    /// `None` for those that no longer wait.
+    by_position: Vec<Option<Caller<A>>>,
+    waiting: usize,
+}
+
+struct Caller<A> {
+    reply_tx: AnswerSender<A>,
+    deadline: Time,
+    bucket: ClientBucket,
+}
+
+impl<A> Callers<A> {
+    fn finish(&mut self, position: usize, answer: Result<A, Rejection>) {
+        let Some(caller) = self.by_position[position].take() else { return };
+        self.waiting -= 1;
+        self.shared.admission.release(caller.bucket, 1);
+
+        // The query itself may have found the damage. Rule X6.
+        let answer = if self.shared.is_damaged() { Err(Rejection::Diverged) } else { answer };
+        // The caller may have stopped waiting.
+        let _ = caller.reply_tx.send(answer.map_err(ClientError::Rejected));
+    }
+}
+
+impl<A: Send> QueryCallers<A> for Callers<A> {
+    fn answer(&mut self, position: usize, answer: Result<A, QueryFailure>) {
+        self.finish(position, answer.map_err(Rejection::from));
+    }
+
+    fn is_waiting(&mut self, position: usize) -> bool {
+        let is_waiting = self.by_position[position].as_ref().is_some_and(|caller| {
+            !caller.reply_tx.is_closed() && self.shared.clock.now() < caller.deadline
+        });
+        if !is_waiting {
+            self.finish(position, Err(Rejection::TimedOut));
+        }
+        is_waiting
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting == 0
+    }
+}
+
+impl<A> Drop for Callers<A> {
+    fn drop(&mut self) {
+        for position in 0..self.by_position.len() {
+            self.finish(position, Err(Rejection::Stopped));
+        }
+    }
+}

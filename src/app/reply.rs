@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
+use crate::types::codec::cbor::Compact;
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 
 /// Begins the reason for a refusal. No CBOR begins with it.
@@ -19,7 +20,7 @@ const REFUSED: u8 = 0xff;
 pub struct Reply<T> {
     value: Result<T, String>,
     /// The node serializes a reply more than once.
-    encoded: OnceLock<Result<Vec<u8>, CodecError>>,
+    encoded: OnceLock<Result<Compact, CodecError>>,
 }
 
 impl<T> Reply<T> {
@@ -84,10 +85,10 @@ impl<T: Eq> Eq for Reply<T> {}
 impl<T: Serialize> Serialize for Reply<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let encoded = self.encoded.get_or_init(|| match &self.value {
-            Ok(value) => cbor::encode_one_way(value),
-            Err(reason) => Ok([&[REFUSED], reason.as_bytes()].concat()),
+            Ok(value) => Compact::of(value),
+            Err(reason) => Ok(Compact::Allocated([&[REFUSED], reason.as_bytes()].concat())),
         });
-        serializer.serialize_bytes(encoded.as_ref().map_err(ser::Error::custom)?)
+        serializer.serialize_bytes(encoded.as_ref().map_err(ser::Error::custom)?.as_bytes())
     }
 }
 

@@ -4,7 +4,7 @@ use core::any::type_name;
 use core::task::{Context, Poll};
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
+use futures::future::{BoxFuture, ready};
 use paxos_core::port::{ClientLink, ClientListener};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -73,13 +73,14 @@ struct Gateway {
     main: OnceLock<Box<dyn Executor>>,
 }
 
-#[async_trait]
 impl Executor for Gateway {
-    async fn execute(&self, request: Request, requester: Requester) -> Outcome {
+    fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome> {
         if let Some(group) = request.group.filter(|group| *group != MAIN_GROUP) {
             let routing = Arc::clone(&self.routing);
             let router = Router { routing, origin: Origin::RemoteClient, bucket: requester.bucket };
-            return router.attempt(group, request.operation, request.timeout).await;
+            return Box::pin(async move {
+                router.attempt(group, request.operation, request.timeout).await
+            });
         }
 
         let Some((main, running)) = self.routing.main.get().zip(self.routing.state.node()) else {
@@ -87,19 +88,20 @@ impl Executor for Gateway {
             // A client that names no group may be too old to know `GroupRefused`.
             let refusal =
                 if request.group.is_some() { Rejection::GroupRefused } else { Rejection::Codec };
-            return Err(ClientError::Rejected(refusal(reason.to_owned())));
+            return Box::pin(ready(Err(ClientError::Rejected(refusal(reason.to_owned())))));
         };
         if request.operation == Operation::Describe {
-            return Ok(Description::answer(MAIN_KIND, main.machine_name));
+            return Box::pin(ready(Ok(Description::answer(MAIN_KIND, main.machine_name))));
         }
 
         let executor = &**self.main.get_or_init(|| (main.executor)(running));
         if request.operation.is_versioned() {
-            // Boxed, so that the future of a command stays small.
-            return Box::pin(LogId::MAIN.answer(&running.shared(), executor, request, requester))
-                .await;
+            let shared = running.shared();
+            return Box::pin(async move {
+                LogId::MAIN.answer(&shared, executor, request, requester).await
+            });
         }
-        executor.execute(request, requester).await
+        executor.execute(request, requester)
     }
 
     fn can_route(&self) -> bool {

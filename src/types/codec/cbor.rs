@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod loss;
 mod outline;
 mod reader;
+mod scratch;
 #[cfg(feature = "tables")]
 pub(crate) mod stored;
 mod writer;
@@ -102,25 +103,63 @@ fn encode_compact<T: Serialize + DeserializeOwned>(value: &T) -> Option<Vec<u8>>
     let write = |value: &T, out: &mut Vec<u8>| {
         writer::write_in_form(value, Form::ByteString, DEFAULT_NESTING_MAX, out).ok()
     };
-    let mut bytes = Vec::with_capacity(64);
-    let form = write(value, &mut bytes)?;
+    scratch::with(|buffer| {
+        let form = write(value, buffer)?;
+        let bytes = scratch::take(buffer);
 
-    let (copy, fidelity) = reader::read_with_fidelity(&bytes, DEFAULT_NESTING_MAX).ok()?;
-    // An untagged enum could take the byte string for another variant.
-    if form == Form::ByteString && fidelity.has_untyped_bytes {
-        return None;
-    }
+        let (copy, fidelity) = reader::read_with_fidelity(&bytes, DEFAULT_NESTING_MAX).ok()?;
+        // An untagged enum could take the byte string for another variant.
+        if form == Form::ByteString && fidelity.has_untyped_bytes {
+            return None;
+        }
 
-    let mut rewritten = Vec::with_capacity(bytes.len());
-    write(&copy, &mut rewritten)?;
-    (bytes == rewritten || Histogram::of(&bytes) == Histogram::of(&rewritten)).then_some(bytes)
+        buffer.reserve(bytes.len());
+        write(&copy, buffer)?;
+        (bytes == *buffer || Histogram::of(&bytes) == Histogram::of(buffer)).then_some(bytes)
+    })
 }
 
 /// Encodes `value` within the default nesting limit.
 pub(crate) fn encode_one_way<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = Vec::with_capacity(64);
-    append(value, DEFAULT_NESTING_MAX, &mut bytes)?;
-    Ok(bytes)
+    scratch::with(|buffer| {
+        append(value, DEFAULT_NESTING_MAX, buffer).map(|()| scratch::take(buffer))
+    })
+}
+
+/// The longest encoding that a [`Compact`] holds without an allocation.
+const INLINE_BYTES_MAX: usize = 30;
+
+/// An encoding that is usually very short.
+#[derive(Clone)]
+pub(crate) enum Compact {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Allocated(Vec<u8>),
+}
+
+impl Compact {
+    /// Like [`encode_one_way`].
+    pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
+        scratch::with(|buffer| {
+            append(value, DEFAULT_NESTING_MAX, buffer).map(|()| Self::take(buffer))
+        })
+    }
+
+    fn take(buffer: &mut Vec<u8>) -> Self {
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        let Some(prefix) = bytes.get_mut(..buffer.len()) else {
+            return Self::Allocated(scratch::take(buffer));
+        };
+
+        prefix.copy_from_slice(buffer);
+        Self::Inline { len: buffer.len() as u8, bytes }
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Self::Allocated(bytes) => bytes,
+        }
+    }
 }
 
 /// Appends the encoding of `value` to `out`, without reading it back.

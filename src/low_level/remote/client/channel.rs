@@ -60,11 +60,9 @@ impl Connection {
         linked.await.expect("the task reports its first connection while a client exists")?;
         Ok(Self { calls, permits, wait_permits: Arc::new(Semaphore::new(WAITS_MAX)) })
     }
-}
 
-#[async_trait]
-impl Channel for Connection {
-    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
+    /// Like [`Channel::call`], without boxing the future.
+    pub(super) async fn send(&self, kind: CallKind, timeout: Duration) -> Outcome {
         let permit = if kind.is_wait() {
             Arc::clone(&self.wait_permits).acquire_owned().await.ok()
         } else {
@@ -90,6 +88,13 @@ impl Channel for Connection {
             Phase::Waiting(why) => ClientError::Rejected(why),
             Phase::Withdrawn => unreachable!("only this future withdraws its call"),
         })
+    }
+}
+
+#[async_trait]
+impl Channel for Connection {
+    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
+        self.send(kind, timeout).await
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) trait Route: Send + Sync {
 #[async_trait]
 impl Route for Connection {
     async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome {
-        match self.call(CallKind::Attempt(group, operation), timeout).await {
+        match self.send(CallKind::Attempt(group, operation), timeout).await {
             // Only that host has stopped, and the connection moves to another.
             Err(ClientError::Rejected(Rejection::Stopped)) => {
                 Err(ClientError::Rejected(Rejection::Unreachable))
@@ -146,8 +146,14 @@ pub(crate) struct RoutedChannel {
 impl Channel for RoutedChannel {
     async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
         let deadline = after(time::now(), timeout);
-        let permit = timeout_at(deadline.into(), self.session.in_flight.acquire()).await;
-        let _permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
+        let in_flight = &self.session.in_flight;
+        let _permit = if let Ok(permit) = in_flight.try_acquire() {
+            permit
+        } else {
+            // Boxed, so that the future of the usual call stays small.
+            let waited = Box::pin(timeout_at(deadline.into(), in_flight.acquire())).await;
+            waited.ok().and_then(Result::ok).ok_or(ClientError::Rejected(Rejection::Busy))?
+        };
 
         let operation = match kind {
             CallKind::ExactlyOnce(payload) => return self.execute(payload, deadline).await,
@@ -167,7 +173,7 @@ impl RoutedChannel {
     async fn execute(&self, payload: Payload, deadline: Instant) -> Outcome {
         loop {
             let Some(ticket) = self.session.allocate() else {
-                self.open_session(deadline).await.map_err(ClientError::Rejected)?;
+                Box::pin(self.open_session(deadline)).await.map_err(ClientError::Rejected)?;
                 continue;
             };
 

@@ -8,8 +8,8 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, SessionId, Slot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,10 +39,9 @@ pub(crate) struct Requester {
 }
 
 /// Executes requests without exposing the type of the state machine.
-#[async_trait]
 pub(crate) trait Executor: Send + Sync {
     /// Makes one attempt of a request.
-    async fn execute(&self, request: Request, requester: Requester) -> Outcome;
+    fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome>;
 
     /// Returns whether requests may name a group, and ask for its version.
     fn can_route(&self) -> bool {
@@ -74,9 +73,24 @@ pub(crate) struct NodeExecutor<M: StateMachine> {
     queries: Option<Arc<QueryCodec<M>>>,
 }
 
-#[async_trait]
 impl<M: StateMachine> Executor for NodeExecutor<M> {
-    async fn execute(&self, request: Request, requester: Requester) -> Outcome {
+    fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome> {
+        Box::pin(self.attempt(request, requester))
+    }
+}
+
+impl<M: StateMachine> NodeExecutor<M> {
+    pub(crate) fn new(node: &Node<M>, queries: Option<Arc<QueryCodec<M>>>) -> Self {
+        Self {
+            replica: node.identity.replica,
+            client: node.client(),
+            codec: node.codec(),
+            shared: node.shared(),
+            queries,
+        }
+    }
+
+    async fn attempt(&self, request: Request, requester: Requester) -> Outcome {
         let Requester { bucket, removes_defaults } = requester;
         let client = self.client.in_bucket(bucket).with_timeout(request.timeout);
         let done = |slot| Done { slot, payload: Bytes::new() };
@@ -104,18 +118,6 @@ impl<M: StateMachine> Executor for NodeExecutor<M> {
             Operation::Describe | Operation::VersionedRead(..) | Operation::Wait(_) => {
                 Err(ClientError::Rejected(Rejection::NotRouted))
             }
-        }
-    }
-}
-
-impl<M: StateMachine> NodeExecutor<M> {
-    pub(crate) fn new(node: &Node<M>, queries: Option<Arc<QueryCodec<M>>>) -> Self {
-        Self {
-            replica: node.identity.replica,
-            client: node.client(),
-            codec: node.codec(),
-            shared: node.shared(),
-            queries,
         }
     }
 

@@ -20,9 +20,35 @@ const SEGMENT_CHARS_MAX: usize = 48;
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Item<'a>(pub(crate) &'a [u8]);
 
+/// Consumes the header of an integer, a string or a container of known length, several times as fast
+/// as `ciborium_ll` does. Leaves any other header, and one that is cut short.
+#[inline]
+pub(super) fn pull_common(rest: &mut &[u8]) -> Option<Header> {
+    let (argument, after) = match (rest.first()? & 0x1f, &rest[1..]) {
+        (short @ ..24, after) => (u32::from(short), after),
+        (24, [byte, after @ ..]) => (u32::from(*byte), after),
+        (25, [high, low, after @ ..]) => (u32::from(*high) << 8 | u32::from(*low), after),
+        (26, [a, b, c, d, after @ ..]) => (u32::from_le_bytes([*d, *c, *b, *a]), after),
+        _ => return None,
+    };
+
+    let len = Some(argument as usize);
+    let header = match rest[0] >> 5 {
+        0 => Header::Positive(argument.into()),
+        1 => Header::Negative(argument.into()),
+        2 => Header::Bytes(len),
+        3 => Header::Text(len),
+        4 => Header::Array(len),
+        5 => Header::Map(len),
+        _ => return None,
+    };
+    *rest = after;
+    Some(header)
+}
+
 /// Consumes a header and, for a string, its content.
 fn pull<'a>(rest: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
-    let header = Decoder::from(&mut *rest).pull().ok()?;
+    let header = pull_common(rest).or_else(|| Decoder::from(&mut *rest).pull().ok())?;
     let (Header::Bytes(Some(len)) | Header::Text(Some(len))) = header else {
         return Some((header, &[]));
     };

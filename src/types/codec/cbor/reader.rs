@@ -15,7 +15,7 @@ use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny, Unexpected, Visitor};
 
 use super::byte_sequence::Byte;
-use super::item::Item;
+use super::item::{Item, pull_common};
 use super::outline::{fits_f32, text_weight};
 use super::{SOME_TAG, check_nesting};
 use crate::types::codec::limits::{Fault, Guard, Limits};
@@ -104,6 +104,9 @@ impl<'de> Reader<'de> {
     }
 
     fn any_header(&mut self) -> Result<Header, Fault> {
+        if let Some(header) = pull_common(&mut self.rest) {
+            return Ok(header);
+        }
         Decoder::from(&mut self.rest).pull().map_err(|error| match error {
             ciborium_ll::Error::Io(_) => truncated(),
             ciborium_ll::Error::Syntax(_) => Fault::new("the bytes are not valid CBOR"),

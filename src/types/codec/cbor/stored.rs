@@ -17,7 +17,7 @@ use super::fields::{hash_bytes, mix};
 use super::item::Item;
 use super::loss::{self, Loss};
 use super::writer::{self, Form, Mark};
-use super::{Histogram, append, error, reader, verify};
+use super::{Histogram, append, error, reader, scratch, verify};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
 /// A value may wrap the deepest command in a few levels of its own.
@@ -77,16 +77,17 @@ pub(crate) fn dropped<T: Serialize + DeserializeOwned>(
 }
 
 fn with_byte_strings<T: Serialize + DeserializeOwned>(value: &T) -> Option<Marked> {
-    let mut bytes = Vec::with_capacity(64);
-    let form = writer::write_in_form(value, Form::ByteString, NESTING_MAX, &mut bytes).ok()?;
-    let (copy, fidelity) = reader::read_with_fidelity::<T>(&bytes, NESTING_MAX).ok()?;
-    // An untagged enum could take the byte string for another variant.
-    if form == Form::ByteString && fidelity.has_untyped_bytes {
-        return None;
-    }
+    scratch::with(|bytes| {
+        let form = writer::write_in_form(value, Form::ByteString, NESTING_MAX, &mut *bytes).ok()?;
+        let (copy, fidelity) = reader::read_with_fidelity::<T>(bytes, NESTING_MAX).ok()?;
+        // An untagged enum could take the byte string for another variant.
+        if form == Form::ByteString && fidelity.has_untyped_bytes {
+            return None;
+        }
 
-    Marked::of(&copy, Form::ByteString, bytes.len())
-        .filter(|copy| copy.bytes == bytes || Histogram::of(&copy.bytes) == Histogram::of(&bytes))
+        let copy = Marked::of(&copy, Form::ByteString, bytes.len())?;
+        (copy.bytes == *bytes || Histogram::of(&copy.bytes) == Histogram::of(bytes)).then_some(copy)
+    })
 }
 
 type Rewrite = fn(&[u8], Form) -> Option<Marked>;

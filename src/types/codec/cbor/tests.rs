@@ -289,3 +289,36 @@ fn vector_of_bytes_is_a_byte_string_only_where_its_type_is_known() {
     round_trips(&Untagged::Shared(vector.clone().into()));
     round_trips(&Untagged::Vector(vector));
 }
+
+#[test]
+fn common_headers_are_read_as_ciborium_reads_them() {
+    let mut common = 0;
+    for first in 0..=u8::MAX {
+        for len in 1..=6 {
+            let bytes = &[first, 0x81, 0x02, 0xf3, 0x04, 0x05][..len];
+            let [mut ours, mut theirs] = [bytes; 2];
+            let Some(header) = item::pull_common(&mut ours) else {
+                assert_eq!(ours, bytes);
+                continue;
+            };
+
+            let expected = ciborium_ll::Decoder::from(&mut theirs).pull().ok();
+            assert_eq!((Some(header), ours), (expected, theirs), "{bytes:x?}");
+            common += 1;
+        }
+    }
+    assert_eq!(common, 6 * (24 * 6 + 5 + 4 + 2));
+}
+
+#[test]
+fn encodings_of_any_length_leave_nothing_in_the_shared_buffer() {
+    let lengths = [0, 27, 28, 29, 300, 16_000, 17_000, 40_000, 1];
+    for text in lengths.map(|len| "x".repeat(len)) {
+        let mut expected = Vec::new();
+        ciborium::into_writer(&text, &mut expected).expect("text can be written");
+
+        assert_eq!(encode(&text).as_ref(), Ok(&expected));
+        assert_eq!(encode_one_way(&text).as_ref(), Ok(&expected));
+        assert_eq!(Compact::of(&text).expect("text can be written").as_bytes(), expected);
+    }
+}

@@ -1,11 +1,13 @@
-//! In-process nodes of [`paxos::open`], for `--app`.
+//! Nodes of [`paxos::open`], for `--app`: in this process, or each in its own.
 
 use std::error::Error;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
 use paxos::service::AppType;
+use paxos::tables::Tables;
 use paxos::{AppNode, Group, Metrics, Node, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
 
@@ -53,6 +55,15 @@ pub(crate) struct AppPlan {
 }
 
 impl AppPlan {
+    /// Returns the empty state, unless that is on disk.
+    fn records(&self) -> Option<Records> {
+        match self.state {
+            StateType::Hash => Some(Records::new(self.forks)),
+            StateType::Rpds => Some(Records::persistent()),
+            StateType::Tables => None,
+        }
+    }
+
     fn command(&self, mix: &Mix, number: u64) -> Command {
         match self.commands {
             CommandType::Record => Command::Put {
@@ -90,23 +101,48 @@ pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Bo
     settings.queue_delay_max = app.queue_delay_max.or(settings.queue_delay_max);
 
     let cluster = TestCluster::with_settings(plan.replicas.into(), settings)?;
-    let records = match app.state {
-        StateType::Hash => Records::new(app.forks),
-        StateType::Rpds => Records::persistent(),
-        StateType::Tables => {
-            let nodes = cluster.start_tables::<StoredRecords>().await?;
-            return Ok(Box::new(Nodes::fill(app, cluster, nodes).await?));
-        }
+    let Some(records) = app.records() else {
+        let nodes = cluster.start_tables::<StoredRecords>().await?;
+        return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
     };
     let nodes = cluster.start(|| records.clone()).await?;
-    Ok(Box::new(Nodes::fill(app, cluster, nodes).await?))
+    Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?))
+}
+
+/// Runs one node with the environment's settings, until a signal.
+pub(crate) fn serve(app: AppPlan) -> ExitCode {
+    paxos::process::run(async |process| {
+        let Some(records) = app.records() else {
+            let node = paxos::open_tables::<StoredRecords>(process.settings()).await?;
+            node.serve_queries::<Get>();
+            return Ok(node.host());
+        };
+
+        let node = paxos::open(process.settings(), records).await?;
+        node.serve_queries::<Get>();
+        Ok(node.host())
+    })
+}
+
+/// Connects to the nodes of [`serve`], and fills their state.
+pub(crate) async fn connect(
+    settings: Settings,
+    app: AppPlan,
+) -> Result<Box<dyn Apps>, Box<dyn Error>> {
+    if app.state == StateType::Tables {
+        let nodes = Nodes::<Tables<StoredRecords>>::fill(app, settings, None, Vec::new());
+        return Ok(Box::new(nodes.await?));
+    }
+    Ok(Box::new(Nodes::<Records>::fill(app, settings, None, Vec::new()).await?))
 }
 
 struct Nodes<A: AppType> {
     plan: AppPlan,
+    /// Empty if the nodes run elsewhere.
     handles: Vec<AppNode<A>>,
     load_runtime: Option<OwnRuntime>,
-    cluster: TestCluster,
+    client_settings: Settings,
+    _cluster: Option<TestCluster>,
 }
 
 impl<A: AppType<Request = Command>> Nodes<A>
@@ -115,22 +151,26 @@ where
 {
     async fn fill(
         plan: AppPlan,
-        cluster: TestCluster,
+        client_settings: Settings,
+        cluster: Option<TestCluster>,
         handles: Vec<AppNode<A>>,
     ) -> Result<Self, Box<dyn Error>> {
+        let group = match handles.first() {
+            Some(node) => node.group(),
+            None => Box::pin(paxos::connect::<A>(client_settings.clone())).await?.group(),
+        };
         for first in (0..plan.entries).step_by(FILL_STEP as usize) {
             let keys = first..plan.entries.min(first + FILL_STEP);
-            handles[0]
-                .execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) })
-                .await?;
+            group.execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) }).await?;
         }
+
         for node in &handles {
             node.serve_queries::<Get>();
             node.read(|_| ()).await?;
         }
 
         let load_runtime = plan.has_load_runtime.then(|| OwnRuntime::new(1)).transpose()?;
-        Ok(Self { plan, handles, load_runtime, cluster })
+        Ok(Self { plan, handles, load_runtime, client_settings, _cluster: cluster })
     }
 
     fn replicas(&self) -> impl Iterator<Item = &Node<A::Machine>> {
@@ -192,7 +232,7 @@ where
     }
 
     async fn connect(&self, mix: &Mix) -> Result<Caller, String> {
-        let client = paxos::connect::<A>(self.cluster.settings(0)).await;
+        let client = paxos::connect::<A>(self.client_settings.clone()).await;
         Ok(self.caller_of(client.map_err(|error| error.to_string())?.group(), mix, true))
     }
 

@@ -10,6 +10,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss, reason = "figures are shown rounded")]
 
+mod allocations;
 mod apps;
 mod client;
 mod contrast;
@@ -37,19 +38,22 @@ use std::time::Instant;
 
 use paxos::bench::Measurement;
 use paxos::quic::Carrier;
-use paxos::{Consistency, Delivery};
+use paxos::{Consistency, Delivery, Settings};
 
 use crate::apps::StateType;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
-use crate::options::{Options, Scenario, parse};
+use crate::options::{Options, Role, Scenario, parse};
 use crate::report::{Report, Row};
 use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
 
 fn main() -> ExitCode {
     let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
+    if let (Some(app), Role::Node) = (options.app, options.role) {
+        return apps::serve(app);
+    }
     if let Some(level) = options.log {
         tracing_subscriber::fmt().with_max_level(level).with_writer(std::io::stderr).init();
     }
@@ -100,7 +104,8 @@ async fn run_cluster(
 ) -> Result<(), String> {
     let Options { plan, trial, kv, transports, .. } = options;
     let disk = plan.disk.as_deref();
-    if kv.is_empty() && groups.is_none() && transports.len() == 1 && !is_local(options) {
+    let is_in_process = kv.is_empty() && options.role == Role::Both;
+    if is_in_process && groups.is_none() && transports.len() == 1 && !is_local(options) {
         report.floor = Some(floor(options, disk).await?);
     }
 
@@ -129,7 +134,7 @@ async fn run_cluster(
     };
 
     let first_row = report.rows.len();
-    let transport = kv.is_empty().then(|| transport_name(plan.carrier));
+    let transport = is_in_process.then(|| transport_name(plan.carrier));
     report.rows.extend(rows.into_iter().map(|row| Row {
         groups,
         transport: transport.clone(),
@@ -170,6 +175,9 @@ async fn start(
 ) -> Result<Target, Box<dyn std::error::Error>> {
     let plan = &options.plan;
     Ok(match (options.app, groups) {
+        (Some(app), _) if options.role == Role::Client => {
+            Target::Apps { apps: apps::connect(Settings::from_env()?, app).await?, is_remote: true }
+        }
         (Some(app), _) => {
             Target::Apps { apps: apps::start(plan, app).await?, is_remote: options.is_remote }
         }
@@ -186,14 +194,14 @@ async fn rows(options: &Options, target: &Target) -> Result<Vec<Row>, String> {
     for &payload in &options.payloads {
         trial.mix.payload = client::payload(payload);
         for mut load in options.loads.iter().copied() {
-            let row = Row::new(trial.measure(target, load).await?, payload);
+            let row = trial.measure_row(target, load).await?;
             let writes = row.measurement.writes_per_second();
             let reads = row.measurement.answers_per_second - writes;
             let calls_per_second = reads + writes / trial.mix.together as f64;
             rows.push(row);
             for multiple in &options.overloads {
                 load.rate = Some(multiple * calls_per_second);
-                rows.push(Row::new(trial.measure(target, load).await?, payload));
+                rows.push(trial.measure_row(target, load).await?);
             }
         }
     }
@@ -249,7 +257,9 @@ fn sync_us(disk: &Path) -> Result<f64, String> {
 fn setting(options: &Options) -> String {
     let Options { plan, trial, kv, .. } = options;
     let mix = &trial.mix;
-    let mut words = if kv.is_empty() {
+    let mut words = if options.role == Role::Client {
+        vec!["nodes in other processes".to_owned()]
+    } else if kv.is_empty() {
         let transports: Vec<_> = options.transports.iter().copied().map(transport_name).collect();
         let transport = transports.join(" / ");
         let storage = if options.is_durable { "fsynced logs" } else { "logs in memory" };

@@ -26,6 +26,8 @@ Examples:
   bench --app bytes --payload 256 --overload 0.5,3
   bench --app record --payload 256 --overload 3 --queue-delay-max 20
   bench --app record --payload 256 --state tables --remote --reads 90
+  bench --app record --serve
+  bench --app record --connect --payload 256 --clients 1,64,1024
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
   bench --rate 10000,50000,100000 --storage wal --transport quic
   bench --clients 16,1024 --payload 256,4096,65536 --transport quic --round-trip 20 --svg bench.svg
@@ -63,6 +65,27 @@ const IN_PROCESS: [&str; 19] = [
 
 /// Options that need plain nodes or hosts, and so conflict with `--app`.
 const LOW_LEVEL: [&str; 6] = ["groups", "round_trip", "lease", "single", "fault", "slow_follower"];
+
+/// Options that need the nodes and their clients in one process.
+const ONE_PROCESS: [&str; 11] = [
+    "replicas",
+    "transport",
+    "storage",
+    "dir",
+    "remote",
+    "spread",
+    "at",
+    "scenario",
+    "metrics",
+    "snapshot_every",
+    "queue_delay_max",
+];
+
+/// Options of a load and its report, which a node does not have.
+const CLIENT_ONLY: [&str; 11] = [
+    "connect", "entries", "clients", "rate", "payload", "reads", "seconds", "threads", "json",
+    "html", "log",
+];
 
 /// Measures a cluster's throughput and latency, and compares them with the machine's limits.
 #[derive(Parser)]
@@ -110,6 +133,17 @@ struct Cli {
     /// Run an `App` through `paxos::open`, with commands of this type and the `PAXOS_*` settings
     #[arg(long, value_name = "TYPE", conflicts_with_all = LOW_LEVEL, help_heading = "App")]
     app: Option<CommandType>,
+    /// Run one node of the app until Ctrl-C, for a client on another machine.
+    /// Needs `PAXOS_DIR`, `PAXOS_PEERS` and `PAXOS_SECRET`
+    #[arg(verbatim_doc_comment)]
+    #[arg(long, requires = "app", help_heading = "App")]
+    #[arg(conflicts_with_all = ONE_PROCESS, conflicts_with_all = CLIENT_ONLY)]
+    serve: bool,
+    /// Measure the nodes of --serve, which must have the same --state.
+    /// Needs `PAXOS_PEERS` and `PAXOS_SECRET`
+    #[arg(verbatim_doc_comment)]
+    #[arg(long, requires = "app", conflicts_with_all = ONE_PROCESS, help_heading = "App")]
+    connect: bool,
     /// Where the app keeps its records
     #[arg(
         long,
@@ -174,7 +208,7 @@ struct Cli {
     #[arg(long, value_name = "N", default_value = "1", help_heading = "Load")]
     #[arg(value_parser = within(1..=4096_usize))]
     together: usize,
-    /// Connections that clients share, with --remote or --kv [default: one per 64 clients]
+    /// Connections that clients share, unless they are local [default: one per 64 clients]
     #[arg(long, value_name = "N", value_parser = within(1..=LINKS_MAX), help_heading = "Load")]
     links: Option<usize>,
     /// Put clients on all nodes instead of only the leader
@@ -262,8 +296,17 @@ pub(crate) enum Scenario {
     SlowFollower,
 }
 
+/// The part of the benchmark that this process runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Role {
+    Both,
+    Node,
+    Client,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
+    pub(crate) role: Role,
     pub(crate) plan: Plan,
     /// The values of `plan.carrier` to compare.
     pub(crate) transports: Vec<Transport>,
@@ -329,11 +372,17 @@ impl Cli {
             lease: self.lease.map(Duration::from_millis),
             throttled: self.slow_follower || self.fault == Some(Fault::SlowDisk),
         };
+        let role = match (self.serve, self.connect) {
+            (true, _) => Role::Node,
+            (false, true) => Role::Client,
+            (false, false) => Role::Both,
+        };
         Ok(Options {
+            role,
             plan,
             trial: self.trial(),
             app: self.app()?,
-            is_durable: self.storage == Some(Storage::Wal) || self.app.is_some(),
+            is_durable: self.storage == Some(Storage::Wal) || self.app.is_some() && !self.connect,
             transports: self.transport,
             dir: self.dir.unwrap_or_else(std::env::temp_dir),
             is_remote: self.remote,
@@ -522,6 +571,10 @@ mod tests {
             ("--app vec --transport quic,memory", "--app needs"),
             ("--app vec --groups 2", "cannot be used with '--groups"),
             ("--fork", "--app <TYPE>"),
+            ("--serve", "--app <TYPE>"),
+            ("--app vec --serve --connect", "cannot be used with '--connect'"),
+            ("--app vec --serve --dir d", "cannot be used with '--dir"),
+            ("--app vec --connect --transport tcp", "cannot be used with '--transport"),
             ("--app vec --state tables --fork", "only to a state in memory"),
             ("--queue-delay-max 5", "--app <TYPE>"),
             ("--overload 3 --rate 5", "cannot be used with '--rate"),

@@ -75,11 +75,20 @@ pub(crate) struct Row {
     pub(crate) measurement: Measurement,
     /// The maximum commands per second of one log at this concurrency.
     pub(crate) commit_limit: Option<f64>,
+    /// Those of this process, which include the load generator's.
+    pub(crate) allocations_per_answer: Option<f64>,
 }
 
 impl Row {
     pub(crate) fn new(measurement: Measurement, payload: usize) -> Self {
-        Self { groups: None, transport: None, payload, measurement, commit_limit: None }
+        Self {
+            groups: None,
+            transport: None,
+            payload,
+            measurement,
+            commit_limit: None,
+            allocations_per_answer: None,
+        }
     }
 
     /// Returns the median latency as a multiple of the floor. Uses reads only if there are no

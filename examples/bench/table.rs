@@ -35,6 +35,9 @@ pub(crate) fn table(report: &Report) -> paxos::bench::Report {
         Some(format!("{:.1}", row.megabytes_per_second()))
     });
     add("groups", "groups on each host", &|row| Some(row.groups?.to_string()));
+    table.insert_column(usize::MAX, "allocs", "allocations of this process per answer", |index| {
+        Some(format!("{:.1}", report.rows[index].allocations_per_answer?))
+    });
     if report.has_several_transports() {
         table.insert_column(0, "transport", "the transport between nodes", |index| {
             report.rows[index].transport.clone()
@@ -62,7 +65,15 @@ pub(crate) fn for_terminal(report: &Report) -> paxos::bench::Report {
     if report.has_several_payloads() {
         preferred.extend(["payload", "MB/s"]);
     }
-    preferred.extend(["elections", "batch", "cpu us", "of limit", "syncs/cmd", "x floor"]);
+    preferred.extend([
+        "elections",
+        "batch",
+        "cpu us",
+        "allocs",
+        "of limit",
+        "syncs/cmd",
+        "x floor",
+    ]);
     table(report).for_terminal(&preferred)
 }
 

@@ -105,6 +105,7 @@ async fn transports_share_one_table() {
 
     assert_eq!(crate::table::table(&report).columns()[0].cells, ["quic", "tcp"]);
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
+    assert!(report.rows.iter().filter_map(|row| row.allocations_per_answer).all(|each| each > 1.0));
 
     let narrow = crate::table::for_terminal(&report).to_string();
     assert!(narrow.lines().all(|line| line.len() <= 100), "{narrow}");
@@ -131,6 +132,24 @@ async fn remote_clients_write_and_read_each_kind_of_state() {
         assert!(measurement.writes.and(measurement.reads).is_some(), "{measurement:?}");
         target.stop().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_fills_nodes_of_its_own_app_and_refuses_others() {
+    let cluster = TestCluster::new(1).unwrap();
+    let node = cluster.start(|| Records::new(false)).await.unwrap().remove(0);
+    let connect = async |state: &str| {
+        let line = format!("--app record --connect --entries 7 --state {state}");
+        let options = crate::parse(line.split(' ').map(str::to_owned)).unwrap();
+        crate::apps::connect(cluster.settings(0), options.app.unwrap()).await.map(drop)
+    };
+    let filled = |records: &Records| (0..10).filter(|key| records.get(*key).is_some()).count();
+
+    assert!(connect("tables").await.is_err());
+    assert_eq!(node.read(filled).await.unwrap(), 0);
+
+    connect("hash").await.unwrap();
+    assert_eq!(node.read(filled).await.unwrap(), 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

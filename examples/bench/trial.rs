@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use paxos::bench::{Bench, Load, Measurement, Running};
 
+use crate::allocations;
 use crate::client::Mix;
+use crate::report::Row;
 use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
 
@@ -38,12 +40,23 @@ impl Trial {
     }
 
     pub(crate) async fn measure(&self, target: &Target, load: Load) -> Result<Measurement, String> {
+        self.measure_row(target, load).await.map(|row| row.measurement)
+    }
+
+    pub(crate) async fn measure_row(&self, target: &Target, load: Load) -> Result<Row, String> {
         let running = self.start(target, load, load.clients).await?;
         let sampler = Sampler::start(&running, load);
-        tokio::time::sleep(load.duration).await;
+        let answered = running.progress();
+        let answered_before = answered();
+        let allocations = allocations::during(tokio::time::sleep(load.duration)).await;
+        let answers = answered() - answered_before;
 
         let measurement = running.finish().await;
         sampler.end();
-        measurement.map_err(|error| error.to_string())
+        let measurement = measurement.map_err(|error| error.to_string())?;
+        Ok(Row {
+            allocations_per_answer: (answers > 0).then(|| allocations as f64 / answers as f64),
+            ..Row::new(measurement, self.mix.payload.len())
+        })
     }
 }

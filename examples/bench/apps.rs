@@ -8,7 +8,7 @@ use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
 use paxos::service::AppType;
 use paxos::tables::Tables;
-use paxos::{AppNode, Group, Metrics, Node, Settings, TestCluster, async_trait};
+use paxos::{AppNode, Group, GroupId, Metrics, Node, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
@@ -157,7 +157,11 @@ where
     ) -> Result<Self, Box<dyn Error>> {
         let group = match handles.first() {
             Some(node) => node.group(),
-            None => Box::pin(paxos::connect::<A>(client_settings.clone())).await?.group(),
+            // Unlike `connect`, this checks the type that the nodes run.
+            None => {
+                let client = Box::pin(paxos::connect_host(client_settings.clone())).await?;
+                Box::pin(client.group::<A>(GroupId::default())).await?
+            }
         };
         for first in (0..plan.entries).step_by(FILL_STEP as usize) {
             let keys = first..plan.entries.min(first + FILL_STEP);

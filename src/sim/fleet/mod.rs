@@ -9,6 +9,10 @@
 //! 1. A client's behaviour depends only on the seed and on the responses it received.
 //! 2. A response is recorded with the time of the turn that produced it.
 
+mod order;
+mod sessions;
+mod tally;
+
 use core::fmt;
 use core::future::Future;
 use core::pin::Pin;
@@ -17,26 +21,26 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use paxos_core::ids::{ReplicaId, Slot, Time};
-use paxos_core::sim::linear::{History, OperationId, Outcome};
+use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::sim::linear::{History, OperationId};
 use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Workload};
 use paxos_core::value::Command;
 
+use self::tally::{ENDINGS, GROUP_ANSWERED, count_met, empty_tally, ending};
 use crate::low_level::node::client::Client;
 use crate::runtime::shared::{Closing, Shared};
 use crate::sim::host::{Common, SimHost};
 use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
-use crate::sim::session_client::{Held, SessionClient, Verdict};
+use crate::sim::session_client::SessionClient;
 use crate::sim::settings::{draw_bounds, draw_options};
 use crate::sim::simulation::Setting;
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
 use crate::sim::{Answer, HistoryOf, Question};
-use crate::types::error::{ClientError, Rejection, Uncertainty};
+use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
-use crate::types::metrics::{Cell, Meters};
 use crate::types::options::NodeOptions;
 use crate::types::request::{Consistency, Delivery};
 
@@ -141,113 +145,6 @@ pub(super) struct SimFleet<M: StateMachine> {
 impl<M: StateMachine> fmt::Debug for SimFleet<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimFleet").field("tally", &self.tally).finish_non_exhaustive()
-    }
-}
-
-type Counted = fn(&Meters) -> &Cell;
-
-/// Counts retries by a session client on another node.
-const SENT_ELSEWHERE: &str = "command sent again to another node";
-
-/// Counts replies to command groups.
-const GROUP_ANSWERED: &str = "group of commands answered";
-
-/// Node metrics that a long run must exercise.
-const MET: [(&str, Counted); 9] = [
-    ("command sent again in its session", |meters| &meters.requests_again),
-    ("repeated command answered by the reply that was kept", |meters| &meters.replies_recalled),
-    ("repeated command whose reply was not kept", |meters| &meters.replies_not_kept),
-    ("command of a session that is not known", |meters| &meters.commands_astray),
-    ("session expired", |meters| &meters.sessions_expired),
-    ("snapshot of its own made by a node", |meters| &meters.snapshots_made),
-    ("snapshot received by a node", |meters| &meters.snapshots_received),
-    ("snapshot installed by a node", |meters| &meters.snapshots_restored),
-    ("state compared with that of a peer", |meters| &meters.digests_compared),
-];
-
-/// Possible outcomes of a valid request when all nodes run the same release.
-const ENDINGS: [&str; 17] = [
-    "answered",
-    "no leader",
-    "busy",
-    "storage full",
-    "superseded",
-    "read timed out",
-    "read without a quorum",
-    "read of a slot not settled",
-    "node stopped before",
-    "timeout",
-    "node stopped",
-    "leader changed",
-    "link lost",
-    "session unknown",
-    "session lost",
-    "skipped by a snapshot",
-    "reply not kept",
-];
-
-fn empty_tally() -> RequestCounts {
-    RequestCounts {
-        endings: ENDINGS.map(|name| (name, 0)).into(),
-        met: MET
-            .map(|(name, _)| (name, 0))
-            .into_iter()
-            .chain([(SENT_ELSEWHERE, 0), (GROUP_ANSWERED, 0)])
-            .collect(),
-        ..RequestCounts::default()
-    }
-}
-
-fn count_met(tally: &mut RequestCounts, meters: &Meters) {
-    for (name, cell) in MET {
-        *tally.met.entry(name).or_default() += cell(meters).get();
-    }
-    if let count @ 1.. = meters.shallow_snapshots_made.get() {
-        *tally.met.entry("shallow snapshot made by a node").or_default() += count;
-    }
-}
-
-fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
-    match told {
-        Ok(_) => "answered",
-        Err(ClientError::Rejected(rejection)) => match rejection {
-            Rejection::NoLeader => "no leader",
-            Rejection::Busy => "busy",
-            Rejection::TooLarge { .. } => "too large",
-            Rejection::StorageFull => "storage full",
-            Rejection::Superseded => "superseded",
-            Rejection::TimedOut => "read timed out",
-            Rejection::NoQuorum => "read without a quorum",
-            Rejection::Unsettled { .. } => "read of a slot not settled",
-            Rejection::Diverged => "diverged",
-            Rejection::Stopped => "node stopped before",
-            Rejection::Codec(_) => "codec",
-            Rejection::UnknownGroup
-            | Rejection::RetiredGroup
-            | Rejection::GroupRefused(_)
-            | Rejection::NotLocal
-            | Rejection::NotRouted => "not routed",
-            Rejection::Unreachable => "unreachable",
-            Rejection::Answer(_) => "answer not carried",
-            Rejection::SessionUnknown => "session unknown",
-            Rejection::StaleRequest => "stale",
-            Rejection::Level { .. } => "of a level too high",
-            Rejection::ReservedSessionId => "reserved session id",
-            Rejection::Unsupported(_) => "unsupported",
-            Rejection::ClusterReplaced => "cluster replaced",
-            Rejection::CloseUnsupported => "close unsupported",
-            Rejection::Token(_) => "token",
-        },
-        Err(ClientError::ReplyNotKept { .. }) => "reply not kept",
-        Err(ClientError::PartlyApplied { .. }) => "partly applied",
-        Err(ClientError::Unknown(uncertainty)) => match uncertainty {
-            Uncertainty::Timeout => "timeout",
-            Uncertainty::Stopped => "node stopped",
-            Uncertainty::LeaderChanged => "leader changed",
-            Uncertainty::LinkLost => "link lost",
-            Uncertainty::SessionLost => "session lost",
-            Uncertainty::Skipped => "skipped by a snapshot",
-        },
     }
 }
 
@@ -523,135 +420,8 @@ where
         }
     }
 
-    /// Runs a session client's next step: opening a session, retrying its request or sending a new
-    /// one. Returns the node contacted.
-    fn step_session_client(
-        &mut self,
-        index: usize,
-        at: ReplicaId,
-        now: Time,
-        under_faults: bool,
-    ) -> Option<ReplicaId> {
-        let node_client = self.node_client(at)?;
-        let client = &mut self.clients[index];
-        let session_client = client.session_client.as_mut()?;
-        if let Some(id) = session_client.wants_session() {
-            let ttl = session_client.ttl;
-            session_client
-                .opens(id, Box::pin(async move { node_client.open_session(id, ttl).await }));
-            session_client.poll();
-            return Some(at);
-        }
-
-        let name = session_client.name()?;
-        if let Some(held) = &session_client.held {
-            self.common.ledger.again(held.number);
-            *self.tally.met.entry(SENT_ELSEWHERE).or_default() += 1;
-        } else {
-            client.left -= 1;
-            self.tally.asked += 1;
-            self.tally.asked_under_faults += u64::from(under_faults);
-
-            let by = index as u64 + 1;
-            let question = (self.setting.workload)(&mut self.rng);
-            let Question::Command(command) = question.clone() else {
-                // Queries need no session.
-                let pending = self.put(question, by, node_client, at, now, Purpose::Work);
-                self.clients[index].pending = pending;
-                return Some(at);
-            };
-
-            let operation = self.history.invoke(by, question, now.nanos());
-            let number = self.common.ledger.next(1);
-            self.numbers.push(Some(number));
-            session_client.takes(command, operation, number);
-        }
-
-        let Held { command, operation, number, .. } = session_client.held.clone()?;
-        let future: Pin<Box<dyn Future<Output = Told<M>> + Send>> = Box::pin(async move {
-            node_client
-                .execute_in_session(name, command)
-                .await
-                .map(|applied| vec![Answer::Reply(applied.reply)])
-        });
-
-        let flag = Flag::raised();
-        let number = Some(number);
-        let mut pending = Pending {
-            future,
-            flag,
-            operations: vec![operation],
-            purpose: Purpose::Work,
-            number,
-            at,
-            asked: now,
-            is_in_session: true,
-        };
-
-        // The command gets its number in the first poll.
-        match Self::poll(&mut pending) {
-            Some(told) => self.attempt_is_told(index, &pending, told, now),
-            None => self.clients[index].pending = Some(pending),
-        }
-        Some(at)
-    }
-
-    /// Handles the result of a session client's attempt, which may lead to a retry.
-    fn attempt_is_told(&mut self, index: usize, pending: &Pending<M>, told: Told<M>, now: Time) {
-        let Some(session_client) = &mut self.clients[index].session_client else { return };
-        self.raiser.on_outcome(&told);
-        match session_client.on_outcome(&told) {
-            Verdict::Done => self.on_outcome(pending, told, now),
-            Verdict::Lost => self.tally.unknown += 1,
-            Verdict::Again => {}
-        }
-    }
-
     fn any_place(&mut self) -> ReplicaId {
         *self.rng.pick(&self.reached)
-    }
-
-    fn place_of(&self, index: usize) -> Option<(Slot, usize)> {
-        self.common.ledger.place_of(self.numbers[index]?)
-    }
-
-    /// Returns the history indexes of the applied commands, in log order.
-    fn log(&self) -> Vec<usize> {
-        let place = |index| Some((self.place_of(index)?, index));
-        let mut log: Vec<_> = (0..self.numbers.len()).filter_map(place).collect();
-        log.sort_unstable();
-        log.into_iter().map(|(_, index)| index).collect()
-    }
-
-    /// Checks that a command answered before another was sent precedes it in the log.
-    fn check_order(&self) -> Result<(), String> {
-        let slot = |index: usize| Some(self.place_of(index)?.0);
-        let operations = self.history.operations();
-        let mut ends: Vec<(u64, Slot)> = Vec::new();
-        for (index, operation) in operations.iter().enumerate() {
-            if let (Outcome::Returned { at, .. }, Some(slot)) = (&operation.outcome, slot(index)) {
-                ends.push((*at, slot));
-            }
-        }
-
-        ends.sort_unstable();
-        let mut ends = ends.into_iter().peekable();
-        let mut highest = Slot::ZERO;
-
-        // The history is ordered by invocation time.
-        for (index, operation) in operations.iter().enumerate() {
-            while let Some((_, slot)) = ends.next_if(|(at, _)| *at < operation.invoked) {
-                highest = highest.max(slot);
-            }
-            if let Some(slot) = slot(index)
-                && slot <= highest
-            {
-                return Err(format!(
-                    "a command in {slot} was sent after the reply to one in {highest}"
-                ));
-            }
-        }
-        Ok(())
     }
 }
 

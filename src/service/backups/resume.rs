@@ -28,6 +28,7 @@ use crate::service::groups::{GroupSpec, Groups, RestoreStage, RestoreStep};
 use crate::service::membership::admin::AdminForward;
 use crate::service::reporter::Reporter;
 use crate::service::state::{POLL_PAUSE, Phase, State};
+use crate::types::error::StopReason;
 
 const PROBLEM: &str = "restoring";
 /// The restore goes ahead without the missing peers once no host has joined for this long.
@@ -88,7 +89,14 @@ pub(crate) async fn begin_restore(
     {
         // The caller may open the directory again at once.
         groups.host.shutdown().await;
-        return Err(directory.failed(&format!("cannot restore its groups: {reason}")));
+
+        // If the host or the replica has failed, `reason` says only that a request did.
+        let stop_reasons = [groups.host.stopped().await, running.stopped().await];
+        let failure = stop_reasons.into_iter().find(|stop| !matches!(stop, StopReason::Shutdown));
+        return Err(failure.map_or_else(
+            || directory.failed(&format!("cannot restore its groups: {reason}")),
+            ServiceError::Stopped,
+        ));
     }
     Ok(Some(restoring))
 }

@@ -386,6 +386,27 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn host_may_leave_after_the_operator_stops_waiting_for_its_decommission() {
+        assert_passes_on_disk(131_000_130);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn recovered_node_names_the_damage_that_stops_it_before_its_groups_are_restored() {
+        assert_passes_on_disk(131_000_309);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn advertise_corrects_a_name_that_a_node_took_from_an_outdated_dns_record() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(130_000_582, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+        assert!(outcome.coverage.remedies.contains_key("address: Advertise"), "{outcome}");
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -20,6 +20,9 @@ pub(crate) const LOG: &str = "/srv/node/replica/data";
 /// Small, so that a restore makes small segments.
 pub(crate) const DISK_BYTES: u64 = 32 << 20;
 
+/// A part of the error with which a removed node exits.
+pub(crate) const REMOVED: &str = "was removed from the cluster";
+
 /// What the operator wants a machine to be.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Role {
@@ -41,6 +44,8 @@ pub(crate) struct Config {
     pub(crate) is_upgraded: bool,
     pub(crate) is_observer: bool,
     pub(crate) accepts_changed_replay: bool,
+    /// Whether `advertise` is set even where the peers would do.
+    pub(crate) advertises: bool,
 }
 
 /// What the checks know of the directory.
@@ -86,6 +91,8 @@ pub(crate) struct Node {
     pub(crate) role: Cell<Role>,
     /// Whether it is kept down, so that no step picks or starts it.
     pub(crate) is_absent: Cell<bool>,
+    /// Whether the operator has ordered its removal. That may take effect after the step has ended.
+    pub(crate) may_leave: Cell<bool>,
     pub(crate) address: RefCell<String>,
     /// The settings and the time of the last start.
     pub(crate) config: RefCell<Config>,
@@ -108,6 +115,7 @@ impl Node {
             machine,
             role: Cell::new(Role::Unused),
             is_absent: Cell::default(),
+            may_leave: Cell::default(),
             address: RefCell::default(),
             config: RefCell::default(),
             started_at: Cell::default(),
@@ -126,6 +134,12 @@ impl Node {
 
     pub(crate) fn is_wanted(&self) -> bool {
         matches!(self.role.get(), Role::Listed | Role::Unlisted)
+    }
+
+    /// Returns whether it has exited because a removal that the operator ordered took effect.
+    pub(crate) fn has_left(&self) -> bool {
+        let exit = self.exit.borrow();
+        self.may_leave.get() && exit.as_ref().is_some_and(|text| text.contains(REMOVED))
     }
 
     pub(crate) fn is_busy(&self) -> bool {

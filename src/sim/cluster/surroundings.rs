@@ -60,7 +60,7 @@ pub(super) fn make_fast(site: &Site) {
     }
 }
 
-/// Checks that every node of a healthy cluster serves a read and a command of each group.
+/// Checks that every member of a healthy cluster serves a read and a command of each group.
 pub(super) async fn check_serves(site: &Site, rng: &mut Rng) {
     if !site.is_slow() {
         return;
@@ -73,7 +73,7 @@ pub(super) async fn check_serves(site: &Site, rng: &mut Rng) {
         .map(|(node, failure)| timeout(SLOW_PATIENCE, serve(site, node, failure, rng.fork())));
     let outcomes = join_all(serving).await;
 
-    if outcomes.iter().any(Result::is_err) {
+    if nodes.iter().zip(outcomes).any(|(node, outcome)| outcome.is_err() && !node.has_left()) {
         let describe =
             |(node, failure): (&&Node, &RefCell<String>)| node.standing() + &failure.borrow();
         let detail: String = nodes.iter().zip(&failures).map(describe).collect();

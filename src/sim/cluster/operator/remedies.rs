@@ -6,11 +6,12 @@
 use paxos_core::ids::ClusterId;
 
 use self::Remedy::{
-    AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, JoinChosen, KeepState, ListMembers,
-    MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
+    AbandonOthers, AcceptReplay, Advertise, ClearAlarm, CorrectSettings, JoinChosen, KeepState,
+    ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
     RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver,
     Supersede, Upgrade,
 };
+use crate::sim::cluster::node::REMOVED;
 use crate::sim::cluster::plan::Action;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -18,6 +19,8 @@ pub(super) enum Remedy {
     Restart,
     /// Restart the nodes whose peers or secret are outdated.
     CorrectSettings,
+    /// Restart the node with its address in `advertise`.
+    Advertise,
     /// Add the running members to the peers.
     ListMembers,
     /// Restart the empty nodes that remember a member which is gone.
@@ -118,7 +121,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],
         "stopped" | "settings_not_stored" | "replay_not_checked" => &[(Restart, 3)],
-        "address" | "secret_change" => &[(CorrectSettings, 2)],
+        "address" => &[(CorrectSettings, 2), (Advertise, 12)],
+        "secret_change" => &[(CorrectSettings, 2)],
         "no_leader" => &[(CorrectSettings, 5), (Recover, 12)],
         "quorum_lost" => &[(Recover, 4)],
         "removed" => &[(RejoinIfOthersServe, 3)],
@@ -167,7 +171,7 @@ const EXITS: &[Exit] = &[
     ("a restore into it has not finished", &[(RepeatRestore, 0)], &[]),
     ("run `paxosctl recover` on it again", &[(RepeatRecovery, 0)], &[]),
     ("To join the other side", &[(Rejoin, 0)], &[]),
-    ("was removed from the cluster", &[(Rejoin, 0)], &[]),
+    (REMOVED, &[(Rejoin, 0)], &[]),
     ("cannot be downgraded", &[(Upgrade, 0)], &[Action::RollBack]),
     ("they need level", &[(Upgrade, 0)], &[Action::RollBack]),
     ("may have forgotten votes", &[(Rejoin, 0)], &[Action::OldCopy, Action::CorruptDisk]),

@@ -46,6 +46,9 @@ impl<'a> Repairs<'a> {
         match remedy {
             Remedy::Restart => self.restart(|other| other == node).await,
             Remedy::CorrectSettings => self.correct_settings().await,
+            Remedy::Advertise => {
+                self.restart_with(node, Config { advertises: true, ..site.config() }).await
+            }
             Remedy::ListMembers => {
                 for member in site.wanted().into_iter().filter(|other| other.seen().is_some()) {
                     site.set_role(member, Role::Listed);
@@ -94,9 +97,8 @@ impl<'a> Repairs<'a> {
             Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
             Remedy::KeepState => self.ask_each_group(node, Request::KeepState).await,
             Remedy::AcceptReplay => {
-                site.stop(node).await;
-                site.start_with(node, Config { accepts_changed_replay: true, ..site.config() });
-                true
+                let config = Config { accepts_changed_replay: true, ..site.config() };
+                self.restart_with(node, config).await
             }
         }
     }
@@ -139,6 +141,12 @@ impl<'a> Repairs<'a> {
             has_succeeded |= self.site.ask(node, request).await.is_ok();
         }
         has_succeeded
+    }
+
+    async fn restart_with(&self, node: &Node, config: Config) -> bool {
+        self.site.stop(node).await;
+        self.site.start_with(node, config);
+        true
     }
 
     async fn restart(&self, matches: impl Fn(&Node) -> bool) -> bool {

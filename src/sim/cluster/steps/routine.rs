@@ -90,6 +90,7 @@ pub(super) async fn remove(site: &Site, rng: &mut Rng) -> Done {
         site.kill(node);
     }
 
+    node.may_leave.set(true);
     let mut is_removed = false;
     for _ in 0..rng.between(1, 2) {
         is_removed |= site.change(site.contact(rng), ChangeRequest::Remove { id }).await;
@@ -213,6 +214,7 @@ pub(super) async fn decommission(site: &Site, rng: &mut Rng) -> Done {
     }
     let [node, leaving, ..] = site.shuffled(rng)[..] else { return None };
     let id = leaving.id()?;
+    leaving.may_leave.set(true);
 
     let next = if rng.chance(300) { DecommissionStep::Cancel } else { DecommissionStep::Wait };
     for step in [DecommissionStep::Start, next, next, next, next] {

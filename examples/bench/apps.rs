@@ -8,7 +8,9 @@ use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
 use paxos::service::AppType;
 use paxos::tables::Tables;
-use paxos::{AppNode, Group, GroupId, Metrics, Node, Settings, TestCluster, async_trait};
+use paxos::{
+    AppNode, Group, GroupError, GroupId, Metrics, Node, Settings, TestCluster, async_trait,
+};
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
@@ -136,6 +138,18 @@ pub(crate) async fn connect(
     Ok(Box::new(Nodes::<Records>::fill(app, settings, None, Vec::new()).await?))
 }
 
+/// Unlike `paxos::connect`, this checks the type that the nodes run.
+async fn remote_group<A: AppType>(settings: Settings) -> Result<Group<A>, Box<dyn Error>> {
+    let client = paxos::connect_host(settings).await?;
+    match client.group::<A>(GroupId::default()).await {
+        Err(GroupError::Refused(reason)) => {
+            let remedy = "give --state tables to the nodes and the client, or to none";
+            Err(format!("{remedy} ({reason})").into())
+        }
+        group => Ok(group?),
+    }
+}
+
 struct Nodes<A: AppType> {
     plan: AppPlan,
     /// Empty if the nodes run elsewhere.
@@ -157,11 +171,7 @@ where
     ) -> Result<Self, Box<dyn Error>> {
         let group = match handles.first() {
             Some(node) => node.group(),
-            // Unlike `connect`, this checks the type that the nodes run.
-            None => {
-                let client = Box::pin(paxos::connect_host(client_settings.clone())).await?;
-                Box::pin(client.group::<A>(GroupId::default())).await?
-            }
+            None => Box::pin(remote_group(client_settings.clone())).await?,
         };
         for first in (0..plan.entries).step_by(FILL_STEP as usize) {
             let keys = first..plan.entries.min(first + FILL_STEP);

@@ -270,6 +270,7 @@ fn setting(options: &Options) -> String {
     };
     if let Some(app) = options.app {
         let kind = match app.state {
+            StateType::Hash if options.role == Role::Client => "an in-memory",
             StateType::Hash if app.forks => "a forking",
             StateType::Hash => "an",
             StateType::Rpds => "a forking rpds",
@@ -300,7 +301,7 @@ fn setting(options: &Options) -> String {
     words.join(", ")
 }
 
-/// Prints the report and writes the requested files.
+/// Prints the report and writes the requested files. Then fails if every request did.
 fn publish(options: &Options, report: &Report) -> Result<(), String> {
     if report.rows.is_empty() {
         return Ok(());
@@ -326,6 +327,12 @@ fn publish(options: &Options, report: &Report) -> Result<(), String> {
     }
     if let Some(path) = &options.svg {
         write(path, page::throughput(report).svg_file().map_err(|error| error.to_string()))?;
+    }
+
+    let has_only_errors =
+        |row: &Row| row.measurement.latency.is_none() && row.measurement.errors > 0;
+    if report.rows.iter().all(has_only_errors) {
+        return Err("every request failed".to_owned());
     }
     Ok(())
 }

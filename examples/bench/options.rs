@@ -139,8 +139,8 @@ struct Cli {
     #[arg(long, requires = "app", help_heading = "App")]
     #[arg(conflicts_with_all = ONE_PROCESS, conflicts_with_all = CLIENT_ONLY)]
     serve: bool,
-    /// Measure the nodes of --serve, which must have the same --state.
-    /// Needs `PAXOS_PEERS` and `PAXOS_SECRET`
+    /// Measure the nodes of --serve. Give --state tables to both or to neither.
+    /// Needs `PAXOS_PEERS` and `PAXOS_SECRET`, and takes the transport from `PAXOS_TRANSPORT`
     #[arg(verbatim_doc_comment)]
     #[arg(long, requires = "app", conflicts_with_all = ONE_PROCESS, help_heading = "App")]
     connect: bool,
@@ -190,7 +190,7 @@ struct Cli {
     /// An open loop skips the requests beyond this many in flight [default: 50000]
     #[arg(long, value_name = "N", value_parser = within(1..=1_usize << 20), help_heading = "Load")]
     in_flight: Option<usize>,
-    /// Size of each command; a list is run in turn
+    /// Size of each command, up to 524288; a list is run in turn
     #[arg(long, value_name = "BYTES,...", default_value = "0", help_heading = "Load")]
     #[arg(value_delimiter = ',', action = ArgAction::Set, value_parser = within(0..=1_usize << 19))]
     payload: Vec<usize>,
@@ -362,6 +362,9 @@ impl Cli {
         }
         if self.consistency.is_some() && self.reads == 0 {
             return Err("--consistency applies only to reads: add --reads PERCENT");
+        }
+        if self.connect && (self.fork || self.state == StateType::Rpds) {
+            return Err("--fork and --state rpds apply to the nodes: give them to --serve");
         }
 
         let plan = Plan {

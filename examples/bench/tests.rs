@@ -145,7 +145,8 @@ async fn client_fills_nodes_of_its_own_app_and_refuses_others() {
     };
     let filled = |records: &Records| (0..10).filter(|key| records.get(*key).is_some()).count();
 
-    assert!(connect("tables").await.is_err());
+    let refusal = connect("tables").await.unwrap_err().to_string();
+    assert!(refusal.contains("--state tables"), "{refusal}");
     assert_eq!(node.read(filled).await.unwrap(), 0);
 
     connect("hash").await.unwrap();

@@ -80,7 +80,9 @@ impl Running {
             costs,
             delays: self.watched.counts().delays_since(&self.before_warm_up),
             processor,
-            processor_us: processor.map(|shares| shares.own_seconds * 1e6 / answered.max(1.0)),
+            processor_us: processor
+                .filter(|_| answered > 0.0)
+                .map(|shares| shares.own_seconds * 1e6 / answered),
             ..Measurement::new(self.load)
         })
     }

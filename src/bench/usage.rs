@@ -79,7 +79,8 @@ impl fmt::Display for Shares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { own, others, idle, .. } = self;
         let cores = own + others + idle;
-        let bound = if *idle > 0.15 * cores {
+        // A process that hardly runs is not short of CPU, however busy the others are.
+        let bound = if *idle > 0.15 * cores || *own < 0.1 {
             "waiting for wake-ups, timers or a device"
         } else if *others > 0.15 * cores {
             "CPU, shared with other processes"
@@ -113,6 +114,8 @@ mod tests {
         let shares = first.until(last);
         assert_eq!((shares.own, shares.others, shares.idle), (0.75, 0.75, 0.5));
         assert!(shares.to_string().contains("waiting"), "{shares}");
+        let beside_busy = Shares { own: 0.02, others: 1.98, idle: 0.0, ..shares };
+        assert!(beside_busy.to_string().contains("waiting"), "{beside_busy}");
         assert!(Usage::read("7 (a) S 1", "cpu 1 2").is_none());
     }
 }

@@ -385,7 +385,7 @@ pub(super) fn begun(schema: &Schema, state: &State) -> io::Result<Vec<String>> {
         if !is_declared && table.decode::<Progress>(&row, false)?.phase != Phase::Ended {
             return Err(unsupported(format!(
                 "the migration {name:?} has not ended, but `TableApp::MIGRATIONS` does not list it; \
-                 run the previous release until health no longer shows it"
+                 run the release that began it until health no longer shows it"
             )));
         }
         names.push(name);

@@ -399,6 +399,18 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn rollback_during_a_migration_is_refused_with_its_remedy() {
+        assert_passes_on_disk(133_000_003);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn name_of_the_only_listed_peer_is_not_reused() {
+        assert_passes_on_disk(133_000_134);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn advertise_corrects_a_name_that_a_node_took_from_an_outdated_dns_record() {
         let arguments = ClusterArguments::default();
         let outcome = arguments.simulation().run_seed(130_000_582, &arguments.options());

@@ -173,6 +173,7 @@ const EXITS: &[Exit] = &[
     ("To join the other side", &[(Rejoin, 0)], &[]),
     (REMOVED, &[(Rejoin, 0)], &[]),
     ("cannot be downgraded", &[(Upgrade, 0)], &[Action::RollBack]),
+    ("run the release that began it", &[(Upgrade, 0)], &[Action::RollBack]),
     ("they need level", &[(Upgrade, 0)], &[Action::RollBack]),
     ("may have forgotten votes", &[(Rejoin, 0)], &[Action::OldCopy, Action::CorruptDisk]),
     ("the state diverged", &[(Rejoin, 0)], &[Action::Diverge]),

@@ -119,6 +119,10 @@ pub(super) async fn reuse_name(site: &Site, rng: &mut Rng) -> Done {
     let id = member.id()?;
     let is_member = || witness.seen().map(|seen| seen.membership.members().any(|one| one.id == id));
     is_member().filter(|is_member| *is_member)?;
+    if site.listed() == [member] {
+        // An empty node that is its own only peer founds a cluster (rule J1).
+        return None;
+    }
 
     let joiner = site.provision(Role::Stray)?;
     let _disturbance = site.disturb();

@@ -61,15 +61,41 @@ def hiqlite(build: Build) -> Iterator[Table]:
     )
 
 
+def hiqlite_rows(build: Build, load: str, names: list[str], length: int = 1) -> Table:
+    with tempfile.TemporaryDirectory(dir=build.dir) as scratch:
+        arguments = f"{load} --payload 256 --seconds {build.seconds * length}".split()
+        output = run(find(build.hiqlite), "--dir", f"{scratch}/nodes", *arguments)
+    return dict(zip(names, json.loads(output)["rows"], strict=True))
+
+
+def lookups(build: Build) -> Iterator[Table]:
+    counts = [1, 64, 1024]
+    load = "--entries 100000 --clients " + ",".join(map(str, counts))
+    for kind, consistency, request in [
+        ("Linearizable", "linearizable", "lookup"),
+        ("Stale", "stale:1000", "stale-lookup"),
+    ]:
+        names = [f"{kind}, {clients}" for clients in client_names(counts)]
+        arguments = f"--app record --state tables --reads 100 --consistency {consistency} {load}"
+        ours = build.rows(arguments, names, ["Per second", "Failed"])
+        yield {name: {"Tables": row["Per second"]} for name, row in ours.items()}
+        if build.is_baseline:
+            continue
+
+        theirs = hiqlite_rows(build, f"{load} --request {request}", names)
+        yield {
+            name: {
+                "hiqlite": theirs[name]["answers_per_second"],
+                "Ratio": row["Per second"] / theirs[name]["answers_per_second"],
+                "Failed": row["Failed"],
+            }
+            for name, row in ours.items()
+        }
+
+
 def beside_hiqlite(build: Build, load: str, names: list[str]) -> Iterator[Table]:
     # With 1,024 clients, a write to hiqlite waits for as many syncs.
     length = 3
-
-    def measure(*flags: str) -> Table:
-        with tempfile.TemporaryDirectory(dir=build.dir) as scratch:
-            arguments = f"{load} --payload 256 --seconds {build.seconds * length}".split()
-            output = run(find(build.hiqlite), "--dir", f"{scratch}/nodes", *arguments, *flags)
-        return dict(zip(names, json.loads(output)["rows"], strict=True))
 
     ours = build.rows(
         f"--app record --state tables {load}", names, ["Per second", "p50 ms", "Failed"], length
@@ -78,8 +104,8 @@ def beside_hiqlite(build: Build, load: str, names: list[str]) -> Iterator[Table]
     if build.is_baseline:
         return
 
-    synced = measure()
-    unsynced = measure("--default-sync")
+    synced = hiqlite_rows(build, load, names, length)
+    unsynced = hiqlite_rows(build, f"{load} --default-sync", names, length)
     yield {
         name: {
             "hiqlite": synced[name]["answers_per_second"],

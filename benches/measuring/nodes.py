@@ -75,7 +75,7 @@ def reads(build: Build) -> Iterator[Table]:
 
 
 def remote(build: Build) -> Iterator[Table]:
-    columns = ["Per second", "p50 ms", "CPU µs", "Per slot", "UDP sends", "Failed"]
+    columns = ["Per second", "p50 ms", "CPU µs", "Allocations", "Per slot", "UDP sends", "Failed"]
     for kind, arguments in [("`Node`", DURABLE), ("`App`", "--app record")]:
         local = build.rows(arguments, [f"{kind}, local clients"], columns)
         yield local
@@ -83,6 +83,27 @@ def remote(build: Build) -> Iterator[Table]:
         for reference in local.values():
             table = build.rows(arguments + " --remote", [f"{kind}, remote clients"], columns)
             yield with_ratio(local | table, "Of local", "Per second", reference["Per second"])
+
+
+def layers(build: Build) -> Iterator[Table]:
+    """Each load's ratio is to the load that it builds on."""
+    app = "--app record --entries 100000"
+    tables = f"{app} --state tables"
+    loads = [
+        ("Writes to a bare `Node`", DURABLE, None),
+        ("Writes to an `App`", app, "Writes to a bare `Node`"),
+        ("Writes to tables", tables, "Writes to an `App`"),
+        ("Lookups in an `App`", f"{app} --reads 100", None),
+        ("Lookups in tables", f"{tables} --reads 100", "Lookups in an `App`"),
+    ]
+
+    table: Table = {}
+    for name, arguments, below in loads:
+        rows = build.rows(arguments, [name], ["Per second", "CPU µs", "Allocations", "Failed"])
+        if below in table:
+            rows = with_ratio(rows, "Of the row above", "Per second", table[below]["Per second"])
+        table |= rows
+        yield rows
 
 
 def overload(build: Build) -> Iterator[Table]:

@@ -27,6 +27,7 @@ COLUMNS: dict[str, Callable[[Any], float | None]] = {
     "Write p50 ms": lambda row: milliseconds(row["writes"], "p50"),
     "Read p50 ms": lambda row: milliseconds(row["reads"], "p50"),
     "CPU µs": lambda row: row["processor_us"],
+    "Allocations": lambda row: row.get("allocations_per_answer"),
     "Per slot": lambda row: (row["costs"] or {}).get("commands_per_batch"),
     "Fsyncs": lambda row: (row["costs"] or {}).get("syncs_per_command"),
     "Fsyncs per write": lambda row: COLUMNS["Fsyncs"](row),

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use hiqlite::{Client, Param};
+use hiqlite::{Client, Param, Row};
 use serde_json::{Value, json};
 
-use crate::{Error, Options};
+use crate::{Error, Options, Request};
 
 /// The records in one transaction of the initial state, which must fit in a log file.
 const FILL_STEP: u16 = 1000;
@@ -19,10 +19,25 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const CREATE: &str =
     "CREATE TABLE records (id INTEGER PRIMARY KEY, owner TEXT, text TEXT, version INTEGER)";
 const PUT: &str = "REPLACE INTO records VALUES ($1, $2, $3, $4)";
+const GET: &str = "SELECT owner, text, version FROM records WHERE id = $1";
+
+/// A row as a lookup returns it.
+struct Record {
+    _owner: String,
+    text: String,
+    _version: i64,
+}
+
+impl From<&mut Row<'_>> for Record {
+    fn from(row: &mut Row<'_>) -> Self {
+        Self { _owner: row.get("owner"), text: row.get("text"), _version: row.get("version") }
+    }
+}
 
 #[derive(Clone)]
 pub(crate) struct Table {
     leader: Client,
+    request: Request,
     entries: i64,
     payload: usize,
     next_number: Arc<AtomicI64>,
@@ -34,8 +49,13 @@ impl Table {
         leader.execute(CREATE, Vec::new()).await?;
 
         let entries = options.entries.get().into();
-        let table =
-            Self { leader, entries, payload: options.payload.into(), next_number: Arc::default() };
+        let table = Self {
+            leader,
+            request: options.request,
+            entries,
+            payload: options.payload.into(),
+            next_number: Arc::default(),
+        };
         for first in (0..entries).step_by(FILL_STEP.into()) {
             let keys = first..entries.min(first + i64::from(FILL_STEP));
             let puts = keys.map(|key| (PUT, table.record(key, FILL_TEXT_LEN)));
@@ -46,7 +66,7 @@ impl Table {
         Ok(table)
     }
 
-    /// Returns the rate, and the latencies in microseconds. Fails if any write does.
+    /// Returns the rate, and the latencies in microseconds. Fails if any request does.
     pub(crate) async fn measure(&self, clients: u16, duration: Duration) -> Result<Value, Error> {
         self.run(clients, WARM_UP).await?;
 
@@ -57,14 +77,15 @@ impl Table {
 
         latencies.sort_unstable();
         let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_micros();
+        let kind = if matches!(self.request, Request::Write) { "writes" } else { "reads" };
         Ok(json!({
             "clients": clients,
             "answers_per_second": rate,
-            "writes": { "p50": percentile(50), "p99": percentile(99) },
+            kind: { "p50": percentile(50), "p99": percentile(99) },
         }))
     }
 
-    /// Sends writes for `duration`, and returns the latencies of all of them.
+    /// Sends requests for `duration`, and returns the latencies of all of them.
     async fn run(&self, clients: u16, duration: Duration) -> Result<Vec<Duration>, Error> {
         let end = Instant::now() + duration;
         let tasks: Vec<_> = (0..clients).map(|_| tokio::spawn(self.clone().repeat(end))).collect();
@@ -81,16 +102,35 @@ impl Table {
         loop {
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);
             let sent = Instant::now();
-            let changed = self.leader.execute(PUT, self.record(number, self.payload)).await?;
-            if changed != 1 {
-                return Err(format!("a write changed {changed} rows instead of one").into());
-            }
+            self.send(number).await?;
 
             latencies.push(sent.elapsed());
             if Instant::now() >= end {
                 return Ok(latencies);
             }
         }
+    }
+
+    async fn send(&self, number: i64) -> Result<(), Error> {
+        let key = || vec![Param::Integer(number % self.entries)];
+        let has_one_row = match self.request {
+            Request::Write => {
+                self.leader.execute(PUT, self.record(number, self.payload)).await? == 1
+            }
+            Request::Lookup => {
+                let mut rows = self.leader.query_consistent(GET, key()).await?;
+                rows.first_mut().is_some_and(|row| Record::from(row).text.len() == FILL_TEXT_LEN)
+            }
+            Request::StaleLookup => {
+                let record: Record = self.leader.query_map_one(GET, key()).await?;
+                record.text.len() == FILL_TEXT_LEN
+            }
+        };
+
+        if !has_one_row {
+            return Err(format!("request {number} did not find its row").into());
+        }
+        Ok(())
     }
 
     fn record(&self, number: i64, text_len: usize) -> Vec<Param> {

@@ -8,21 +8,34 @@ use std::path::PathBuf;
 use std::process::exit;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Measures writes at the leader of three hiqlite nodes, and prints rows like those of `bench --json`.
+#[derive(Clone, Copy, ValueEnum)]
+enum Request {
+    /// Replaces a row
+    Write,
+    /// Reads a row with `query_consistent`, which is linearizable
+    Lookup,
+    /// Reads a row from the node's own file, which may be out of date
+    StaleLookup,
+}
+
+/// Measures requests at the leader of three hiqlite nodes, and prints rows like those of `bench --json`.
 #[derive(Parser)]
 struct Options {
     /// The directory for the nodes' files, which must not exist yet
     #[arg(long)]
     dir: PathBuf,
-    /// Concurrent clients, each with one write in flight; a list is run in turn
+    /// What the clients send
+    #[arg(long, value_enum, default_value = "write")]
+    request: Request,
+    /// Concurrent clients, each with one request in flight; a list is run in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,1024")]
     clients: Vec<NonZeroU16>,
-    /// Rows in the table, which the writes replace in turn
+    /// Rows in the table, which the requests use in turn
     #[arg(long, value_name = "N", default_value = "1000")]
     entries: NonZeroU32,
     /// Size of each row's text

@@ -160,6 +160,33 @@ async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_host_names_a_missing_kind_and_then_starts_with_it() {
+    let _turn = RUNNING.acquire().await;
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let settings = settings(dir.path(), 1, 1);
+    let hosts = start(&settings).await;
+    create(&hosts[0], 1..=1, "counter").await;
+    let saved = add(&hosts[0], 1, 7).await;
+
+    operator.prints("backup 1 saved", "file://").await;
+    stop(&hosts).await;
+    wipe(&settings);
+    operator.prints(&restore_line(&settings, 1), "new cluster").await;
+
+    let other_kinds = Kinds::new().app("other", |_| Counter(0));
+    let error = match paxos::Opener::new(settings[0].clone()).kinds(other_kinds).host().await {
+        // On a slow machine, the replica starts only after `host` has returned.
+        Ok(host) => host.ready().await.unwrap_err(),
+        Err(error) => error,
+    };
+    assert!(error.to_string().contains("\"counter\" is not registered"), "{error}");
+
+    let hosts = start(&settings).await;
+    assert_eq!(values(&hosts[0], &[1]).await, [saved]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn main_group_is_restored_and_recovered_with_the_groups_beside_it() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();

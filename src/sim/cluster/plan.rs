@@ -320,7 +320,12 @@ impl Setup {
     fn draw(rng: &mut Rng, has_state_on_disk: bool) -> Self {
         let mut kind =
             || if rng.chance(300) && has_state_on_disk { Kind::OnDisk } else { Kind::InMemory };
-        let both = Layout { main: Some(kind()), created: Some(kind()), size: StateSize::Small };
+        let both = Layout {
+            main: Some(kind()),
+            created: Some(kind()),
+            size: StateSize::Small,
+            has_segments: false,
+        };
         let only_main = Layout { created: None, ..both };
         let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5]);
         let joiners = (5 - nodes).min(*rng.pick(&[0, 0, 0, 1, 2]));
@@ -356,9 +361,10 @@ impl Setup {
 
     /// Puts every group on disk, with a short log.
     fn with_tables(self) -> Self {
-        let Layout { main, created, size } = self.layout;
+        let Layout { main, created, .. } = self.layout;
         let on_disk = Some(Kind::OnDisk);
-        let layout = Layout { main: main.and(on_disk), created: created.and(on_disk), size };
+        let layout =
+            Layout { main: main.and(on_disk), created: created.and(on_disk), ..self.layout };
         Self { layout, snapshot_slots: self.snapshot_slots.min(16), ..self }
     }
 }
@@ -484,6 +490,8 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
     setup.has_slow_spells = options.has_slow_spells && rng.chance(250);
     if has_tables {
         setup.layout.size = StateSize::Small;
+    } else {
+        setup.layout.has_segments = steps.iter().any(|step| step.action == Action::RecoverDamaged);
     }
     steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
     (setup, steps)

@@ -20,6 +20,7 @@ use paxos_core::sim::Rng;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::on_disk::{OnDisk, STATE_FILE};
+pub(crate) use self::on_disk::{SEGMENT, SEGMENT_FILE};
 #[cfg(feature = "tables")]
 pub(crate) use self::tables::TableProgram;
 use self::tracked::{Look, Tracked, Write};
@@ -65,6 +66,8 @@ pub(crate) struct Layout {
     pub(crate) main: Option<Kind>,
     pub(crate) created: Option<Kind>,
     pub(crate) size: StateSize,
+    /// Whether an app's state on disk includes a [`SEGMENT_FILE`].
+    pub(crate) has_segments: bool,
 }
 
 /// The size that a large state claims to have, so that a seed need not write that much.
@@ -167,7 +170,7 @@ impl<A: App> Program for AppProgram<A> {
                 .app(kind.name(), move |_| Tracked::new(make()))
                 .queries::<Tracked<A>, Look>(),
             Some(kind @ Kind::OnDisk) => Kinds::new()
-                .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make(), layout.size))
+                .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make(), layout))
                 .machine_queries::<OnDisk<A>>(),
         };
         if layout.main.is_none() {
@@ -185,8 +188,7 @@ impl<A: App> Program for AppProgram<A> {
                 Ok(node.host())
             }
             Some(Kind::OnDisk) => {
-                let node =
-                    opener.on_disk(move |dir| OnDisk::open(dir, make(), layout.size)).await?;
+                let node = opener.on_disk(move |dir| OnDisk::open(dir, make(), layout)).await?;
                 node.serve_clients();
                 Ok(node.host())
             }

@@ -11,7 +11,7 @@ use paxos_env::fs;
 use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::tracked::{Look, Sample, Tracked, Write};
-use super::{LARGE_STATE_BYTES, StateSize};
+use super::{LARGE_STATE_BYTES, Layout, StateSize};
 use crate::app::{App, Context, Query as _, due_clock, image};
 use crate::service::StateDir;
 use crate::sim::digest_of;
@@ -19,6 +19,10 @@ use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, S
 
 /// Holds the applied slot, the state's image and a checksum.
 pub(super) const STATE_FILE: &str = "app.state";
+
+/// A file that never changes and has a recorded checksum, like an old segment of a message log.
+pub(crate) const SEGMENT_FILE: &str = "app.segment";
+pub(crate) const SEGMENT: &[u8] = b"These bytes are the same on every replica.\n";
 
 /// A batch in every slot that is a multiple of this is stored without a request from the node.
 const STORE_SLOTS: u64 = 3;
@@ -30,17 +34,21 @@ pub(super) struct OnDisk<A> {
     clock: LogClock,
     level: u32,
     size: StateSize,
+    has_segment: bool,
+    is_segment_stored: bool,
 }
 
 impl<A: App> OnDisk<A> {
-    pub(super) fn open(dir: &StateDir, initial: A, size: StateSize) -> io::Result<Self> {
+    pub(super) fn open(dir: &StateDir, initial: A, layout: Layout) -> io::Result<Self> {
         let mut machine = Self {
             dir: dir.clone(),
             state: Tracked::new(initial),
             applied: Slot::ZERO,
             clock: LogClock::default(),
             level: 0,
-            size,
+            size: layout.size,
+            has_segment: layout.has_segments,
+            is_segment_stored: false,
         };
         let bytes = match fs::read(dir.join(STATE_FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(machine),
@@ -54,6 +62,11 @@ impl<A: App> OnDisk<A> {
             checked.and_then(|(body, _)| body.split_first_chunk()).ok_or(ErrorKind::InvalidData)?;
         machine.load(Slot::new(u64::from_le_bytes(*slot)), image)?;
         dir.require(&dir.join(STATE_FILE));
+
+        if machine.has_segment && fs::read(dir.join(SEGMENT_FILE))? != SEGMENT {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        machine.is_segment_stored = true;
         Ok(machine)
     }
 
@@ -63,20 +76,32 @@ impl<A: App> OnDisk<A> {
         Ok(())
     }
 
-    fn store(&self) -> io::Result<()> {
+    fn store(&mut self) -> io::Result<()> {
+        if self.has_segment {
+            self.store_segment()?;
+        }
+
         let mut body = self.applied.number().to_le_bytes().to_vec();
         body.extend(image::encode(&self.state, self.clock)?);
         let check = crc32c::crc32c(&body).to_le_bytes();
+        self.write_file(STATE_FILE, &[&body, &check])
+    }
 
-        let path = self.dir.join(STATE_FILE);
+    fn store_segment(&mut self) -> io::Result<()> {
+        if !self.is_segment_stored {
+            self.write_file(SEGMENT_FILE, &[SEGMENT])?;
+            self.is_segment_stored = true;
+        }
+
+        let path = self.dir.join(SEGMENT_FILE);
+        self.dir.record_checksums([(&*path, SEGMENT.len() as u64)]);
+        Ok(())
+    }
+
+    fn write_file(&self, name: &str, parts: &[&[u8]]) -> io::Result<()> {
+        let path = self.dir.join(name);
         let temporary = path.with_extension("tmp");
-        write_atomically(
-            &path,
-            &temporary,
-            &[&body, &check],
-            Access::Private,
-            Fsync::FileAndDirectory,
-        )?;
+        write_atomically(&path, &temporary, parts, Access::Private, Fsync::FileAndDirectory)?;
         self.dir.require(&path);
         Ok(())
     }
@@ -159,6 +184,8 @@ impl<A: App> StateMachine for OnDisk<A> {
         while let Some(chunk) = from.next().await {
             image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
         }
+
+        self.is_segment_stored = false;
         self.load(slot, &image).and_then(|()| self.store()).map_err(SnapshotError::Io)
     }
 }

@@ -14,10 +14,13 @@ use paxos_storage::sim::SimFs;
 
 use super::history::{Heads, History};
 use super::recorder::Entry;
+use crate::low_level::node::NodeIdentity;
+use crate::operations::backup::checksums::Checksums;
 use crate::operations::backup::recover::missing;
 use crate::operations::backup::state_damage::StateDamage;
-use crate::operations::backup::state_files::StoredState;
-use crate::sim::cluster::app::{MAIN, STATE_FILES};
+use crate::operations::backup::state_files::{StoredState, replica_dir};
+use crate::sim::cluster::app::{MAIN, SEGMENT, SEGMENT_FILE, STATE_FILES};
+use crate::sim::cluster::node::LOG;
 use crate::sim::cluster::outcome::{Broken, Check};
 use crate::sim::cluster::plan::GROUPS_MAX;
 
@@ -30,6 +33,7 @@ pub(crate) struct Holding {
     votes: BTreeMap<Slot, Value>,
     /// Whether a recovery may use it.
     is_intact: bool,
+    has_intact_segment: bool,
 }
 
 impl Holding {
@@ -69,6 +73,10 @@ pub(crate) fn holdings_of_survivor(disk: &SimFs, log: &Path) -> Vec<Holding> {
     holdings_of_log(disk, log, |state| StateDamage::of(state).whole.is_none())
 }
 
+fn has_intact_segment(state_dir: &Path) -> bool {
+    fs::read(state_dir.join(SEGMENT_FILE)).is_ok_and(|bytes| bytes == SEGMENT)
+}
+
 fn holdings_of_log(disk: &SimFs, log: &Path, verify: fn(&StoredState) -> bool) -> Vec<Holding> {
     let read = |inspection: &mut Inspection, group| {
         inspection.turn_to(group);
@@ -87,6 +95,7 @@ fn holdings_of_log(disk: &SimFs, log: &Path, verify: fn(&StoredState) -> bool) -
             committed: known_prefix(&recovered),
             votes: salvage(&recovered).into_iter().map(|kept| (kept.slot, kept.value)).collect(),
             is_intact: state.check().is_ok() && missing(&recovered).is_empty() && verify(&state),
+            has_intact_segment: matches!(&state, StoredState::Managed(dir) if has_intact_segment(dir)),
         })
     };
 
@@ -117,6 +126,39 @@ pub(crate) fn surviving(acknowledged: &Heads, survivors: &[Holding]) -> Heads {
         }
     }
     kept
+}
+
+/// Checks the segments that a recovery has put on `disk`. A damaged one is allowed only if no
+/// survivor had it intact, and `reported` lists it. Without a recorded checksum, nothing is promised.
+pub(crate) fn check_recovered_segments(
+    disk: &SimFs,
+    survivors: &[Holding],
+    reported: &BTreeMap<GroupId, Vec<String>>,
+) -> Result<(), Broken> {
+    let Some(format) = format_of(disk, LOG) else { return Ok(()) };
+    let home = Path::new(LOG).parent().expect("the log is in the replica's directory");
+
+    for (&group, lines) in reported {
+        let dir = replica_dir(home, NodeIdentity { group, ..NodeIdentity::of(&format) });
+        let is_recorded = || Checksums::read(&dir).0.contains_key(SEGMENT_FILE);
+        if on_copy(disk, || !is_recorded() || has_intact_segment(&dir)) {
+            continue;
+        }
+
+        let could_repair = |held: &Holding| {
+            held.group == group
+                && held.is_intact
+                && held.committed > Slot::ZERO
+                && held.has_intact_segment
+        };
+        if survivors.iter().any(could_repair) {
+            return Err(Check::Remedies.broken("a recovery prefers a damaged file", dir.display()));
+        }
+        if !lines.iter().any(|line| line.contains(SEGMENT_FILE)) {
+            return Err(Check::Remedies.broken("a recovery does not report damage", dir.display()));
+        }
+    }
+    Ok(())
 }
 
 /// The copies that the operator or a fault has taken away, for which the library is not to blame.

@@ -2,6 +2,7 @@
 
 use core::cell::Cell;
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,10 @@ use crate::operations::admin::{
 use crate::operations::backup::{self, BackupInfo, Progress};
 use crate::operations::backup_store::BackupOptions;
 use crate::service::{RestoreOrder, Survivors};
-use crate::sim::cluster::checks::copies::{format_of, holdings_of_survivor, surviving};
+use crate::sim::cluster::app::MAIN;
+use crate::sim::cluster::checks::copies::{
+    check_recovered_segments, format_of, holdings_of_survivor, surviving,
+};
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::checks::lineage::{Order, Origin};
 use crate::sim::cluster::checks::recorder::Head;
@@ -54,6 +58,28 @@ pub(crate) async fn members(node: &Node) -> Option<Box<MembersReport>> {
         return None;
     };
     Some(report)
+}
+
+/// Does what `paxosctl recover` does. Returns the damage that it reports for each group.
+async fn run_recovery(
+    copies: &[PathBuf],
+) -> Result<BTreeMap<GroupId, Vec<String>>, Box<dyn Error>> {
+    let progress = Progress::default();
+    let mut reported = BTreeMap::new();
+    match RecoveryMethod::choose(Path::new(LOG), copies.len(), true)? {
+        RecoveryMethod::Resumed(_) => {}
+        RecoveryMethod::OneLog(survey) => {
+            reported.insert(MAIN, survey.state_damage());
+            survey.recover(wal_options())?;
+        }
+        RecoveryMethod::Survivors => {
+            let survivors = Survivors::inspect_async(Path::new(DIR), copies, &progress).await?;
+            reported
+                .extend(survivors.groups().iter().map(|kept| (kept.group, kept.damage.clone())));
+            survivors.recover(wal_options(), true, &progress)?;
+        }
+    }
+    Ok(reported)
 }
 
 impl Site {
@@ -202,16 +228,10 @@ impl Site {
         let has_run = Cell::new(false);
         let tool = async {
             has_run.set(true);
-            let progress = Progress::default();
-            let _recovery = match RecoveryMethod::choose(Path::new(LOG), copies.len(), true)? {
-                RecoveryMethod::Resumed(recovery) => recovery,
-                RecoveryMethod::OneLog(survey) => survey.recover(wal_options())?,
-                RecoveryMethod::Survivors => {
-                    let survivors =
-                        Survivors::inspect_async(Path::new(DIR), &copies, &progress).await?;
-                    survivors.recover(wal_options(), true, &progress)?
-                }
-            };
+            let reported = run_recovery(&copies).await?;
+            if self.setup.layout.has_segments && node.machine.is_on() {
+                self.check(check_recovered_segments(&disk, &holdings, &reported));
+            }
             Ok(())
         };
         let result = self.run_tool(node, &format!("recover with {copies:?}"), tool).await;

@@ -5,19 +5,20 @@ use core::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::faults::{Outage, plan_power_cut};
+use super::faults::{Outage, pick_file, plan_power_cut};
 use super::routine::created_group;
 use super::tables::damage_pages;
 use super::{Done, PATIENCE, becomes_ready, linger};
 use crate::operations::admin::{Answer, Request};
 use crate::operations::backup_store::{BackupOptions, Destination, StoredBackup};
 use crate::sim::Rng;
-use crate::sim::cluster::app::MAIN;
+use crate::sim::cluster::app::{MAIN, SEGMENT, SEGMENT_FILE};
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::clients::send;
 use crate::sim::cluster::node::{Config, Node, Role};
 use crate::sim::cluster::operator::commands::{BACKUP_DIR, Saved};
 use crate::sim::cluster::operator::remedies::supersede_command;
+use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
 pub(super) async fn backup(site: &Site, rng: &mut Rng) -> Done {
@@ -169,9 +170,24 @@ pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
     Some(becomes_ready(site, nodes[0]).await && !done.contains(&false))
 }
 
+/// Flips a bit in one of the segments of a stopped node.
+fn damage_segment(site: &Site, node: &Node, rng: &mut Rng) {
+    let path = pick_file(node, rng, |path| path.ends_with(SEGMENT_FILE));
+    let Some(path) = path.filter(|_| !node.is_busy()) else { return };
+    let disk = node.machine.disk();
+
+    site.note(format_args!("  {} on {node} is damaged", path.display()));
+    site.begun.borrow_mut().insert(Action::DamageState);
+    site.copies.borrow_mut().excuse_damage(&disk);
+    disk.rot(&path, rng.below(SEGMENT.len() as u64) as usize, rng.below(8) as u8);
+}
+
 pub(super) async fn recover(site: &Site, has_damage: bool, rng: &mut Rng) -> Done {
+    let has_segments = has_damage && site.setup.layout.has_segments;
+    // A damaged segment can only be taken from a second survivor.
+    let counts = if has_segments { [1, 2, 2, 2] } else { [1, 1, 1, 2] };
     let mut survivors = site.shuffled(rng);
-    let lost = survivors.split_off(survivors.len().min(*rng.pick(&[1, 1, 1, 2])));
+    let lost = survivors.split_off(survivors.len().min(*rng.pick(&counts)));
     let early_outage = rng.chance(800).then(|| Outage::any(site, &lost, rng));
     sleep(Duration::from_millis(rng.below(1500))).await;
     for node in &survivors {
@@ -180,7 +196,11 @@ pub(super) async fn recover(site: &Site, has_damage: bool, rng: &mut Rng) -> Don
 
     if has_damage {
         let node = *rng.pick(&survivors);
-        damage_pages(site, node, rng);
+        if has_segments && rng.chance(600) {
+            damage_segment(site, node, rng);
+        } else {
+            damage_pages(site, node, rng);
+        }
     }
 
     // With two survivors, the operator may recover each on its own.

@@ -35,7 +35,9 @@ pub(crate) async fn find_cluster(
         let expected = state.discovery.expected_peers;
         let mut resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
         // A node that gave up its backup must not found an empty cluster with the listed peers.
-        resolved.extend(state.discovery.lineage.borrow().joins_at.clone());
+        let joins_at = state.discovery.lineage.borrow().joins_at.clone();
+        let unlisted_founder = joins_at.filter(|address| !resolved.contains(address));
+        resolved.extend(unlisted_founder.clone());
         resolved.sort();
         resolved.dedup();
         state.discovery.known().resolved_peers.clone_from(&resolved);
@@ -61,7 +63,7 @@ pub(crate) async fn find_cluster(
                 let holder = "the cluster".to_owned();
                 return Err(ServiceError::Codec { holder, found, configured: state.codec });
             }
-            Step::Wait(reason) => reason,
+            Step::Wait(reason) => explain_wait(reason, unlisted_founder),
             Step::Join { leader, .. }
                 if as_observer
                     && round[&leader].as_ref().is_ok_and(|node| node.profile.is_none()) =>
@@ -91,6 +93,21 @@ pub(crate) async fn find_cluster(
         state.phase.send_replace(Phase::Waiting(reason));
         sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Adds the remedy if the obstacle to founding is a restored node that the peers do not list.
+fn explain_wait(reason: Waiting, unlisted_founder: Option<String>) -> Waiting {
+    let Some(address) = unlisted_founder.filter(|_| reason.name == "cannot_found") else {
+        return reason;
+    };
+
+    let text = format!(
+        "this node gave up its copy of a backup to join {}, and counts that node among its peers. \
+         Start it; if it is lost, move all directories away and restore the backup again. {}",
+        address.escape_debug(),
+        reason.text
+    );
+    Waiting { text, ..reason }
 }
 
 /// Takes the names and the origin of the cluster that this node founds or joins after `round`.

@@ -144,10 +144,13 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
     })
 }
 
-pub(super) fn for_waiting(name: &str) -> Option<Remedies> {
+pub(super) fn for_waiting(name: &str, text: &str) -> Option<Remedies> {
     Some(match name {
         "starting" | "sibling_starts" | "conflict" | "cannot_record" | "no_leader"
         | "quorum_lost" | "not_added" => &[],
+        "cannot_found" if text.contains("restore the backup again") => {
+            &[(CorrectSettings, 2), (StartOver, 10)]
+        }
         "cannot_found" => &[(CorrectSettings, 2), (RestartFounders, 4)],
         "other_settings" => &[(CorrectSettings, 2), (ListMembers, 4)],
         "unknown_address" => &[(CorrectSettings, 2)],

@@ -63,7 +63,8 @@ impl<M: StateMachine> Applier<M> {
                 }
                 timer
             }
-            Err(_) if shared.is_damaged() => None,
+            // The state's files have failed, and that has been reported.
+            Err(_) if shared.is_damaged() || shared.failure.get().is_some() => None,
             Err(panic) => {
                 self.has_timer_panicked = true;
                 let cause = format!("`next_timer` panicked: {}", panic_message(panic.as_ref()));

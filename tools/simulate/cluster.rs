@@ -419,6 +419,34 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn replica_that_stops_just_before_the_faults_end_is_restarted() {
+        assert_passes_on_disk(141_000_031);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn recovery_may_keep_a_timer_and_lose_the_slot_before_it() {
+        assert_passes_on_disk(141_000_214);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn node_that_gave_up_its_backup_for_a_lost_node_names_the_remedy() {
+        assert_passes_on_disk(141_000_268);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn recovery_may_keep_an_earlier_attempt_of_an_acknowledged_write() {
+        let only = vec![Action::RecoverDamaged, Action::CorruptDisk, Action::PowerLoss];
+        let steps = Some(vec![1, 2]);
+        let arguments = ClusterArguments { only, steps, ..ClusterArguments::default() };
+        let outcome = arguments.simulation().run_seed(142_000_056, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -211,6 +211,13 @@ impl Survey {
 }
 
 impl Groups {
+    /// Returns whether the next scan will report a stopped replica.
+    #[cfg(feature = "sim")]
+    pub(crate) fn has_stopped_replica(&self) -> bool {
+        let mut problems = self.survey().findings.into_iter().flat_map(|finding| finding.problems);
+        problems.any(|problem| problem.name == "stopped")
+    }
+
     /// Scans all groups, without waking any.
     pub(super) fn survey(&self) -> Survey {
         let hosts = Hosts {

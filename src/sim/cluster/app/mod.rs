@@ -13,6 +13,7 @@ mod tracked;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use paxos_core::ids::{ClusterId, GroupId};
@@ -32,6 +33,7 @@ use crate::service::{
 };
 use crate::settings::Settings;
 use crate::sim::app::{digest, state_digest};
+use crate::sim::cluster::checks::timers;
 use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::ClientError;
 
@@ -234,9 +236,7 @@ impl<A: App> Program for AppProgram<A> {
         let apply = |(cx, entry): &(Context, Replayed<'_>)| {
             let command = match entry {
                 Replayed::Command(bytes) => Some(decode(bytes)),
-                Replayed::Timer | Replayed::Step(_) => {
-                    state.next_timer().map(|(_, command)| command)
-                }
+                Replayed::Timer | Replayed::Step(_) => timer_command(cx, state.next_timer()),
             };
             let reply = command.map(|command| state.apply(cx, command));
             let reply = reply.as_ref().map_or(0, digest);
@@ -260,6 +260,12 @@ fn encode<C: Serialize + DeserializeOwned>(command: &C) -> Vec<u8> {
 
 fn decode<C: DeserializeOwned>(bytes: &[u8]) -> C {
     cbor::decode(bytes, DEFAULT_NESTING_MAX).expect("encoding has checked the command")
+}
+
+/// Returns the command that a timer had in `cx`, where the reference copy names the timer `next`.
+fn timer_command<C: DeserializeOwned>(cx: &Context, next: Option<(SystemTime, C)>) -> Option<C> {
+    let unwanted = timers::unwanted_command(cx).map(|bytes| decode(&bytes));
+    unwanted.or(next.map(|(_, command)| command))
 }
 
 #[async_trait]

@@ -9,7 +9,7 @@ use paxos_core::sim::Rng;
 
 use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
-use super::{Replayed, derived, sized};
+use super::{Replayed, derived, sized, timer_command};
 use crate::app::{Context, Query};
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
 use crate::settings::Settings;
@@ -168,7 +168,7 @@ impl<A: TableApp> Program for TableProgram<A> {
         let apply = |(cx, entry): &(Context, Replayed<'_>)| {
             let command = match entry {
                 Replayed::Command(bytes) => Some(decode(bytes)),
-                Replayed::Timer => A::next_timer(&tx).map(|(_, command)| command),
+                Replayed::Timer => timer_command(cx, A::next_timer(&tx)),
                 Replayed::Step(_) => None,
             };
             tx.enter(cx);

@@ -4,12 +4,15 @@ use core::cell::Cell;
 use core::future::{Ready, ready};
 use std::time::SystemTime;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::encode;
 use crate::app::{App, Context, Query};
 use crate::service::{HostService, Leading};
 use crate::sim::app::{digest, state_digest};
 use crate::sim::cluster::checks::recorder::{self, Head, TIMER};
+use crate::sim::cluster::checks::timers;
 use crate::sim::cluster::world::Process;
 use crate::types::machine::StateDigest;
 
@@ -58,16 +61,18 @@ pub(super) struct Write<C> {
     pub(super) command: C,
 }
 
-impl<C: Serialize> Write<C> {
+impl<C: Serialize + DeserializeOwned> Write<C> {
     pub(super) fn of_timer(timer: Option<(SystemTime, C)>) -> Option<(SystemTime, Self)> {
         timer.map(|(due, command)| (due, Self { id: TIMER.to_owned(), command }))
     }
 
-    /// Panics if this is a timer's command, and the state does not want it now. Rule W1.
+    /// If this is a timer's command, checks that the state wants it now.
     pub(super) fn check_timer(&self, cx: &Context, next: impl FnOnce() -> Option<(SystemTime, C)>) {
         let is_wanted =
             |(due, command)| due <= cx.now() && digest(&command) == digest(&self.command);
-        assert!(self.id != TIMER || next().is_some_and(is_wanted), "a timer fired early, or twice");
+        if self.id == TIMER && !next().is_some_and(is_wanted) {
+            timers::record_unwanted(cx, encode(&self.command));
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use paxos_storage::sim::SimFs;
 
 use super::history::{Heads, History};
 use super::recorder::Entry;
+use crate::app::Context;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::checksums::Checksums;
 use crate::operations::backup::recover::missing;
@@ -48,6 +49,19 @@ impl Holding {
             }
         }
         false
+    }
+
+    /// Like [`Holding::has`], but a vote for an earlier attempt of the same command does not count.
+    fn has_as_chosen(&self, entry: &Entry) -> bool {
+        let slot = entry.cx.slot();
+        let is_other_attempt = matches!(self.votes.get(&slot), Some(Value::Batch(batch))
+            if Context::at_millis(slot, batch.clock().millis()).now() != entry.cx.now());
+        self.has(entry) && !is_other_attempt
+    }
+
+    /// Returns the slots that a recovery keeps although it may lose the value of the slot before.
+    pub(crate) fn slots_after_a_vote(&self) -> impl Iterator<Item = Slot> {
+        self.votes.keys().copied().skip(1)
     }
 
     /// A log does not say which group a successor has replaced, so it counts for any.
@@ -122,7 +136,10 @@ pub(crate) fn surviving(acknowledged: &Heads, survivors: &[Holding]) -> Heads {
                 .filter(|held| held.group == group && held.is_intact && held.committed > Slot::ZERO)
         };
         if replicas().next().is_some() {
-            kept.insert(group, head.prefix_while(|entry| replicas().any(|held| held.has(entry))));
+            kept.insert(
+                group,
+                head.prefix_while(|entry| replicas().any(|held| held.has_as_chosen(entry))),
+            );
         }
     }
     kept

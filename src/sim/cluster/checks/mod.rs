@@ -4,4 +4,5 @@ pub(super) mod copies;
 pub(super) mod history;
 pub(super) mod lineage;
 pub(super) mod quorums;
-pub(super) mod recorder;
+pub(crate) mod recorder;
+pub(super) mod timers;

@@ -21,11 +21,12 @@ use crate::operations::backup_store::BackupOptions;
 use crate::service::{RestoreOrder, Survivors};
 use crate::sim::cluster::app::MAIN;
 use crate::sim::cluster::checks::copies::{
-    check_recovered_segments, format_of, holdings_of_survivor, surviving,
+    Holding, check_recovered_segments, format_of, holdings_of_survivor, surviving,
 };
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::checks::lineage::{Order, Origin};
 use crate::sim::cluster::checks::recorder::Head;
+use crate::sim::cluster::checks::timers;
 use crate::sim::cluster::node::{DIR, LOG, Node, Role};
 use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
@@ -224,6 +225,8 @@ impl Site {
                 copies.push(copy);
             }
         }
+
+        timers::excuse(holdings.iter().flat_map(Holding::slots_after_a_vote));
 
         let has_run = Cell::new(false);
         let tool = async {

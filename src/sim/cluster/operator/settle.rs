@@ -154,7 +154,9 @@ fn read_complaints(site: &Site, calm_since: Duration) -> Result<Vec<Complaint<'_
             let text = problem.to_string();
             let (name, remedies) =
                 match health.waiting.as_ref().filter(|_| problem.name == "waiting") {
-                    Some(reason) => (format!("waiting/{reason}"), remedies::for_waiting(reason)),
+                    Some(reason) => {
+                        (format!("waiting/{reason}"), remedies::for_waiting(reason, &text))
+                    }
                     None => (problem.name.clone(), remedies::for_problem(&problem.name, &text)),
                 };
             let remedies = remedies
@@ -199,6 +201,15 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
         if samples.iter().any(|sample| sample.corruption != samples[0].corruption) {
             return Err(complaint("healthy, but the states differ", group.to_string()));
         }
+    }
+
+    // Other hosts serve such a group, and health shows it only after the host has asked them.
+    let has_stopped_replica = |node: &&Node| {
+        node.with_host(|host| Some(host.parts.state.groups.get()?.has_stopped_replica()))
+            == Some(Some(true))
+    };
+    if nodes.iter().any(has_stopped_replica) {
+        return Err(complaint("healthy, but a replica has stopped", String::new()));
     }
     Ok(())
 }

@@ -1,0 +1,34 @@
+//! Checks that a timer's command meets the state that named it. Rule W1.
+//!
+//! The exception is a recovery, which may keep a slot and lose the one before it. Like the record of
+//! the histories, these records are local to the run's thread.
+
+use core::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use paxos_core::ids::Slot;
+
+use crate::app::Context;
+
+thread_local! {
+    static EXCUSED_SLOTS: RefCell<BTreeSet<Slot>> = RefCell::default();
+    static EXCUSED_COMMANDS: RefCell<BTreeMap<(Slot, SystemTime), Vec<u8>>> = RefCell::default();
+}
+
+/// Call it before a recovery that may lose the predecessors of these slots.
+pub(crate) fn excuse(slots: impl Iterator<Item = Slot>) {
+    EXCUSED_SLOTS.with_borrow_mut(|excused| excused.extend(slots));
+}
+
+/// Records the encoded command of a timer that the state does not name. Panics unless it is excused.
+pub(crate) fn record_unwanted(cx: &Context, command: Vec<u8>) {
+    let is_excused = EXCUSED_SLOTS.with_borrow(|excused| excused.contains(&cx.slot()));
+    assert!(is_excused, "a timer fired early, or twice");
+    EXCUSED_COMMANDS.with_borrow_mut(|commands| commands.insert((cx.slot(), cx.now()), command));
+}
+
+/// Returns what [`record_unwanted`] has recorded, for the reference copy of the app.
+pub(crate) fn unwanted_command(cx: &Context) -> Option<Vec<u8>> {
+    EXCUSED_COMMANDS.with_borrow(|commands| commands.get(&(cx.slot(), cx.now())).cloned())
+}

@@ -447,6 +447,22 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn host_that_loses_its_directory_while_a_group_moves_to_it_is_decommissioned() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(150_000_365, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+        let remedies = &outcome.coverage.remedies;
+        assert!(remedies.contains_key("waiting/not_added: Decommission"), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn backup_is_restored_if_the_only_intact_replica_cannot_catch_up() {
+        assert_passes_on_disk(151_000_219);
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

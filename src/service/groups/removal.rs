@@ -79,12 +79,27 @@ impl HostChange<'_> {
             })
         });
 
-        let Some(groups) = name_groups(endangered.map(|(group, _)| group)) else { return Ok(()) };
-        Err(GroupError::Refused(format!(
+        let endangered: Vec<_> = endangered.collect();
+        let Some(groups) = name_groups(endangered.iter().map(|(group, _)| *group)) else {
+            return Ok(());
+        };
+
+        let mut reason = format!(
             "{groups} would lose their quorum; nothing has changed. Start every host that is down \
              or empty from its old directory, and wait until `paxosctl groups` shows no group as \
              stopped or moving. If a group is lost for good, use `paxosctl recover-groups`"
-        )))
+        );
+        let mut destinations = endangered.iter().flat_map(|(_, entry)| {
+            entry.target.iter().filter(|id| entry.membership.voter_index(**id).is_none())
+        });
+        if let Some(host) = destinations.find(|id| self.drops(**id) && !census.is_up(**id)) {
+            reason += &format!(
+                ". A group is moving to {host}; if that has lost its directory, run \
+                 `paxosctl decommission --replica {} DIR`",
+                host.number()
+            );
+        }
+        Err(GroupError::Refused(reason))
     }
 
     /// Requires that no group could replace a running replica only on a host that it has left.

@@ -86,8 +86,8 @@ impl StateDir {
         node.problems.report(Problem::unready(
             STATE_DAMAGED,
             format!("the files in {} are damaged: {what}", self.display()),
-            "they are replaced once an intact replica runs; if there is none, repair them, delete \
-             paxos-damaged among them and restart, or restore a backup",
+            "they are replaced once an intact replica runs and has caught up; if none does, repair \
+             them, delete paxos-damaged among them and restart, or restore a backup",
         ));
 
         node.set_damaged(true);

@@ -3,13 +3,13 @@
 //! A problem, a reason to wait or an error that is not listed here fails the seed. So does an error
 //! without the fault that explains it.
 
-use paxos_core::ids::ClusterId;
+use paxos_core::ids::{ClusterId, ReplicaId};
 
 use self::Remedy::{
-    AbandonOthers, AcceptReplay, Advertise, ClearAlarm, CorrectSettings, JoinChosen, KeepState,
-    ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
-    RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver,
-    Supersede, Upgrade,
+    AbandonOthers, AcceptReplay, Advertise, ClearAlarm, CorrectSettings, Decommission, JoinChosen,
+    KeepState, ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe,
+    RemoveMissing, RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact,
+    StartOver, Supersede, Upgrade,
 };
 use crate::sim::cluster::node::REMOVED;
 use crate::sim::cluster::plan::Action;
@@ -36,13 +36,16 @@ pub(super) enum Remedy {
     /// Start the nodes of all other clusters than the chosen one with empty directories.
     AbandonOthers,
     RemoveMissing,
+    /// Run the `decommission` command in the text.
+    Decommission,
     RepeatRestore,
     RepeatRecovery,
     Recover,
     RecoverGroups,
     /// Restore a backup, because the host of an unfinished restore is lost.
     StartOver,
-    /// Restore a backup, if the state of every running member is damaged, incomplete or still empty.
+    /// Restore a backup, if the state of every running member is damaged, incomplete or too old
+    /// to catch up from a log.
     RestoreIfNoneIntact,
     MakeSnapshot,
     ClearAlarm,
@@ -146,6 +149,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
 
 pub(super) fn for_waiting(name: &str, text: &str) -> Option<Remedies> {
     Some(match name {
+        "not_added" if host_to_decommission(text).is_some() => &[(Decommission, 10)],
         "starting" | "sibling_starts" | "conflict" | "cannot_record" | "no_leader"
         | "quorum_lost" | "not_added" => &[],
         "cannot_found" if text.contains("restore the backup again") => {
@@ -212,4 +216,9 @@ pub(crate) fn clusters_in(text: &str) -> Vec<ClusterId> {
 pub(crate) fn supersede_command(text: &str) -> Option<Vec<ClusterId>> {
     let (_, rest) = text.split_once("`paxosctl supersede /")?;
     Some(clusters_in(rest.split_once('`')?.0))
+}
+
+pub(super) fn host_to_decommission(text: &str) -> Option<ReplicaId> {
+    let (_, rest) = text.split_once("`paxosctl decommission --replica ")?;
+    rest.split_once(' ')?.0.parse().ok().map(ReplicaId::new)
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use paxos_core::ids::{ClusterId, GroupId};
 
 use super::commands::{Saved, members};
-use super::remedies::{Remedy, supersede_command};
-use crate::operations::admin::{ChangeRequest, Request};
+use super::remedies::{Remedy, host_to_decommission, supersede_command};
+use crate::operations::admin::{ChangeRequest, DecommissionStep, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;
@@ -22,11 +22,21 @@ pub(super) struct Repairs<'a> {
     orders: BTreeSet<(usize, Option<ClusterId>, Vec<ClusterId>)>,
 }
 
-fn lacks_state(node: &Node) -> bool {
+/// Returns whether every other member has trimmed the next slot that `node` needs in group 0.
+fn needs_copy(node: &Node, members: &[&Node]) -> bool {
+    let status = |node: &Node| node.with_host(|host| Some(host.parts.state.node()?.status()))?;
+    let Some(own) = status(node) else { return false };
+    let mut others = members.iter().filter(|other| **other != node);
+    others.all(|other| {
+        status(other).is_some_and(|other| other.replica.trimmed > own.replica.committed)
+    })
+}
+
+fn lacks_state(node: &Node, members: &[&Node]) -> bool {
     let mut problems = node.health().into_iter().flat_map(|health| health.problems);
     problems.any(|problem| match problem.name.as_str() {
         "state_damaged" | "state_incomplete" => true,
-        "behind" => problem.cause.contains("has applied 0 of"),
+        "behind" => problem.cause.contains("has applied 0 of") || needs_copy(node, members),
         _ => false,
     })
 }
@@ -74,6 +84,7 @@ impl<'a> Repairs<'a> {
             }
             Remedy::Supersede => self.supersede(node, text).await,
             Remedy::RemoveMissing => self.remove_missing(node).await,
+            Remedy::Decommission => self.decommission(text).await,
             Remedy::RepeatRestore => self.restore(node).await,
             Remedy::RepeatRecovery => self.recover(node, &[]).await,
             Remedy::Recover => self.recover_cluster(node).await,
@@ -91,7 +102,9 @@ impl<'a> Repairs<'a> {
                 !running_members(site, node).iter().any(shows_progress) && self.start_over().await
             }
             Remedy::RestoreIfNoneIntact => {
-                running_members(site, node).into_iter().all(lacks_state) && self.start_over().await
+                let members = running_members(site, node);
+                members.iter().all(|member| lacks_state(member, &members))
+                    && self.start_over().await
             }
             Remedy::MakeSnapshot => self.ask_each_group(node, Request::Snapshot).await,
             Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
@@ -206,6 +219,12 @@ impl<'a> Repairs<'a> {
             }
         }
         false
+    }
+
+    async fn decommission(&mut self, text: &str) -> bool {
+        let hosts = Vec::from_iter(host_to_decommission(text));
+        let request = Request::Decommission { hosts, step: DecommissionStep::Start };
+        self.site.ask(self.site.contact(&mut self.rng), request).await.is_ok()
     }
 
     /// Restores the newest backup that still exists, or else starts without one.

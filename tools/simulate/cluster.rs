@@ -463,6 +463,16 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(160_000_897, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+        let remedies = &outcome.coverage.remedies;
+        assert!(remedies.contains_key("groups_unavailable: RecoverGroups"), "{outcome}");
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -24,7 +24,7 @@ use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::error::ServiceError;
 use crate::service::groups::any_replica::AnyReplica;
-use crate::service::groups::{GroupSpec, Groups, RestoreStage, RestoreStep};
+use crate::service::groups::{GROUPS_UNAVAILABLE, GroupSpec, Groups, RestoreStage, RestoreStep};
 use crate::service::membership::admin::AdminForward;
 use crate::service::reporter::Reporter;
 use crate::service::state::{POLL_PAUSE, Phase, State};
@@ -191,6 +191,11 @@ impl Restoring {
                 if self.groups.catalog().is_restoring() {
                     report(&self.backups.state, &self.progress.to_string(), FIRST_HOST_REMEDY);
                 }
+                // A group that loses its quorum while it grows keeps the restore from ending.
+                match self.groups.unavailable_groups() {
+                    Some(problem) => self.backups.state.problems.report(problem),
+                    None => self.backups.state.problems.clear(GROUPS_UNAVAILABLE),
+                }
             }
         };
         tokio::select! {
@@ -199,6 +204,7 @@ impl Restoring {
         }
 
         self.backups.state.problems.clear(PROBLEM);
+        self.backups.state.problems.clear(GROUPS_UNAVAILABLE);
         tracing::info!("the restore is complete");
 
         let dir = self.home.join(RESTORE_DIR);

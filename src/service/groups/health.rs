@@ -24,6 +24,8 @@ use crate::service::groups::error::numbers;
 use crate::service::groups::removal::name_groups;
 use crate::service::groups::survey::{Condition, Finding, Survey, diagnose};
 
+pub(crate) const GROUPS_UNAVAILABLE: &str = "groups_unavailable";
+
 /// The pause between two scans. It grows with the groups, so that an idle host stays nearly idle.
 const SCAN_PAUSE: Duration = Duration::from_millis(200);
 const SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(500);
@@ -59,6 +61,15 @@ fn blocked_problem() -> Problem {
     )
 }
 
+fn unavailable_problem() -> Problem {
+    Problem::warning(
+        GROUPS_UNAVAILABLE,
+        "the live voters are no quorum",
+        "start their hosts from the old directories, or see `paxosctl recover-groups`, or \
+         `paxosctl recover` if most hosts are lost",
+    )
+}
+
 /// Returns one problem per name and severity, with the cause of its first group.
 fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Problem> {
     let faulty = survey.findings.iter().filter(|finding| finding.condition == Condition::Faulty);
@@ -76,18 +87,13 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
         }
     }
 
-    let unavailable = Problem::warning(
-        "groups_unavailable",
-        "the live voters are no quorum",
-        "start their hosts from the old directories, or see `paxosctl recover-groups`, or \
-         `paxosctl recover` if most hosts are lost",
-    );
     let under_replicated = Problem::warning(
         "groups_under_replicated",
         "a voter is down, stopped or behind",
         "start or replace its host before you stop another voter",
     );
-    let counted = [(unavailable, survey.unavailable), (under_replicated, survey.under_replicated)];
+    let counted =
+        [(unavailable_problem(), survey.unavailable), (under_replicated, survey.under_replicated)];
     let all = merged.into_values().chain(counted);
     all.filter_map(|(problem, groups)| with_group_names(&groups, problem)).collect()
 }
@@ -96,6 +102,11 @@ impl Groups {
     /// Returns the problems that the latest scan found.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         self.monitor.verdict.borrow().problems.clone()
+    }
+
+    /// Names the groups without a live quorum. For use during a restore, before the scans begin.
+    pub(crate) fn unavailable_groups(&self) -> Option<Problem> {
+        with_group_names(&self.survey().unavailable, unavailable_problem())
     }
 
     /// Names the groups that have no live quorum without this host, if there are any.

@@ -84,7 +84,7 @@ impl HostChange<'_> {
             return Ok(());
         };
 
-        let mut reason = format!(
+        let reason = format!(
             "{groups} would lose their quorum; nothing has changed. Start every host that is down \
              or empty from its old directory, and wait until `paxosctl groups` shows no group as \
              stopped or moving. If a group is lost for good, use `paxosctl recover-groups`"
@@ -92,14 +92,14 @@ impl HostChange<'_> {
         let mut destinations = endangered.iter().flat_map(|(_, entry)| {
             entry.target.iter().filter(|id| entry.membership.voter_index(**id).is_none())
         });
-        if let Some(host) = destinations.find(|id| self.drops(**id) && !census.is_up(**id)) {
-            reason += &format!(
-                ". A group is moving to {host}; if that has lost its directory, run \
-                 `paxosctl decommission --replica {} DIR`",
-                host.number()
-            );
-        }
-        Err(GroupError::Refused(reason))
+        let Some(host) = destinations.find(|id| self.drops(**id) && !census.is_up(**id)) else {
+            return Err(GroupError::Refused(reason));
+        };
+        Err(GroupError::Refused(format!(
+            "{reason}. A group is moving to {host}; if that has lost its directory, run \
+             `paxosctl decommission --replica {} DIR`",
+            host.number()
+        )))
     }
 
     /// Requires that no group could replace a running replica only on a host that it has left.

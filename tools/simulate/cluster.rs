@@ -473,6 +473,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn new_voter_with_a_fast_disk_keeps_leading_beside_slow_ones() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(160_001_533, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

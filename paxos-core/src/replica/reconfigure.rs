@@ -113,12 +113,12 @@ impl Replica {
 
         let own = self.outbox.replica();
         let here = self.history.effective_at(self.learner.committed().next());
-        if here.voter_index(own).is_none() {
+        let newest = self.history.newest();
+        if here.voter_index(own).is_none() && newest.voter_index(own).is_none() {
             self.transfer_to_best();
             return;
         }
 
-        let newest = self.history.newest();
         let ready = |joining: &&Joining| {
             !self.lags(joining.id) && !self.held_promotions.contains(&joining.id)
         };

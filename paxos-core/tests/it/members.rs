@@ -20,6 +20,7 @@ use crate::support::harness::{
     Harness, accepted, ballot, blank, command, id, promise, remembered, slot, value,
 };
 
+mod future_voter;
 mod late_promises;
 mod removal;
 mod status;
@@ -642,8 +643,8 @@ fn m9_joiner_is_promoted_once_caught_up() {
     assert_eq!(harness.replica.membership().joining(), []);
 }
 
-/// **M10** A leader that is not a voter for the next slot transfers leadership to a replica that
-/// is, and keeps leading until then.
+/// **M10** A leader that is a voter neither for the next slot nor in the newest membership transfers
+/// leadership to a voter for the next slot, and keeps leading until then.
 #[test]
 fn m10_removed_leader_finishes_its_slots_then_transfers() {
     let (mut harness, own) = leader();

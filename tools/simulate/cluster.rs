@@ -481,6 +481,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn node_whose_state_is_deleted_before_its_first_copy_names_the_remedy() {
+        assert_passes_on_disk(171_000_275);
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -308,9 +308,18 @@ impl StateDir {
         let dir = self.clone();
         let write = move |slot| {
             let dir = dir.clone();
-            async move { spawn_blocking(move || dir.write_mark(slot)).await? }.boxed()
+            async move { spawn_blocking(move || dir.write_mark_while_running(slot)).await? }.boxed()
         };
         Mark { found, floor: Slot::ZERO, write: Arc::new(write) }
+    }
+
+    /// Reports a directory that was deleted, so that the node stops with the remedy for that.
+    fn write_mark_while_running(&self, slot: Option<Slot>) -> io::Result<()> {
+        self.write_mark(slot).inspect_err(|error| {
+            if error.kind() == ErrorKind::NotFound {
+                self.report(error);
+            }
+        })
     }
 
     /// Writes [`OWNER`], with or without a [`Mark`]. Blocks on the disk.

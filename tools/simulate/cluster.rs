@@ -487,6 +487,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn recovery_on_a_machine_that_a_restore_has_given_up_is_no_drill() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(170_000_695, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

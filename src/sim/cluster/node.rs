@@ -93,6 +93,8 @@ pub(crate) struct Node {
     pub(crate) is_absent: Cell<bool>,
     /// Whether the operator has ordered its removal. That may take effect after the step has ended.
     pub(crate) may_leave: Cell<bool>,
+    /// Whether the machine was provided for a drill.
+    pub(crate) is_drill: Cell<bool>,
     pub(crate) address: RefCell<String>,
     /// The settings and the time of the last start.
     pub(crate) config: RefCell<Config>,
@@ -116,6 +118,7 @@ impl Node {
             role: Cell::new(Role::Unused),
             is_absent: Cell::default(),
             may_leave: Cell::default(),
+            is_drill: Cell::default(),
             address: RefCell::default(),
             config: RefCell::default(),
             started_at: Cell::default(),

@@ -27,7 +27,7 @@ use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::checks::lineage::{Order, Origin};
 use crate::sim::cluster::checks::recorder::Head;
 use crate::sim::cluster::checks::timers;
-use crate::sim::cluster::node::{DIR, LOG, Node, Role};
+use crate::sim::cluster::node::{DIR, LOG, Node};
 use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
@@ -205,7 +205,7 @@ impl Site {
     fn derive(&self, node: &Node, new: ClusterId, old: ClusterId, origin: Origin, kept: Heads) {
         let mut lineage = self.lineage.borrow_mut();
         if !lineage.has_started(new) {
-            lineage.derive(new, old, origin, node.role.get() == Role::Stray);
+            lineage.derive(new, old, origin, node.is_drill.get());
             self.history.borrow_mut().begin(new, kept);
         }
         node.data.borrow_mut().member_since = None;

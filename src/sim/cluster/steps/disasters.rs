@@ -260,6 +260,7 @@ pub(super) async fn supersede(site: &Site, rng: &mut Rng) -> Done {
 pub(super) async fn drill(site: &Site, rng: &mut Rng) -> Done {
     let saved = if rng.chance(600) { pick_backup(site, rng).await } else { None };
     let node = site.provision(Role::Stray)?;
+    node.is_drill.set(true);
     let prepared = if let Some(saved) = saved {
         site.restore(node, &saved).await
     } else {

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use async_trait::async_trait;
 
+use super::frames::frames;
 use super::*;
 use crate::low_level::remote::client::channel::Channel as _;
 use crate::low_level::remote::client::routed::{Route, Sessions};

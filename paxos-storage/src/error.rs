@@ -15,7 +15,8 @@ pub(crate) fn corrupt(location: impl Display, why: impl Display) -> StorageError
         what: format!(
             "{location}: {why}; keep the directory as it is, do not repair or restore anything \
              in it, and do not start this replica from it again; the others continue while a \
-             majority is up, and a node with an empty directory can replace it"
+             majority is up, and a node with an empty directory can replace it; without such a \
+             majority, run `paxosctl recover` on an intact node, or restore a backup"
         ),
     }
 }

@@ -495,6 +495,20 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn recover_helps_a_group_whose_survivor_cannot_finish_its_replay() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(170_000_760, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn only_node_with_a_damaged_manifest_names_the_restore() {
+        assert_passes_on_disk(171_000_766);
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -294,9 +294,9 @@ impl Site {
         reports
     }
 
-    /// Lists the lost groups, and recovers each. Returns whether any was replaced.
-    pub(crate) async fn recover_groups(&self, node: &Node) -> bool {
-        let mut has_replaced = false;
+    /// Lists the lost groups, and recovers each. Returns the reports of those attempts.
+    pub(crate) async fn recover_groups(&self, node: &Node) -> Vec<LostGroupReport> {
+        let mut reports = Vec::new();
         for lost in self.lost_groups(node, RecoveryRequest::default()).await {
             let is_lost = |group: &GroupId| {
                 node.with_host(|host| host.current_id(*group)) == Some(lost.group)
@@ -319,9 +319,9 @@ impl Site {
                 self.note(format_args!("  {report:?}"));
                 let kept = acknowledged.prefix_while(|entry| entry.cx.slot() <= report.committed);
                 self.history.borrow_mut().fork(cluster, group, kept);
-                has_replaced |= report.successor.is_some();
+                reports.push(report);
             }
         }
-        has_replaced
+        reports
     }
 }

@@ -188,6 +188,7 @@ const EXITS: &[Exit] = &[
     ("this node cannot be rebuilt now", &[(RejoinIfOthersServe, 2), (Recover, 13)], STATE_DAMAGE),
     ("move the directory away, and this node joins again", &[(Rejoin, 0)], DAMAGE),
     ("replace this replica", &[(Rejoin, 0)], DAMAGE),
+    ("on an intact node, or restore a backup", &[(RejoinIfOthersServe, 2), (Recover, 13)], DAMAGE),
 ];
 
 /// Returns the phrase that identifies an error, and its remedies.

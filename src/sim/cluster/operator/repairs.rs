@@ -1,5 +1,6 @@
 //! Carries out remedies.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use paxos_core::ids::{ClusterId, GroupId};
@@ -13,6 +14,9 @@ use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, DIR, Node, Role};
 use crate::sim::cluster::site::Site;
 
+/// How long `recover-groups` must refuse before the operator runs `recover`, as the refusal advises.
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(4);
+
 pub(super) struct Repairs<'a> {
     site: &'a Site,
     rng: Rng,
@@ -20,6 +24,8 @@ pub(super) struct Repairs<'a> {
     chosen: Option<ClusterId>,
     /// The orders that were given. One that has had no effect is not repeated.
     orders: BTreeSet<(usize, Option<ClusterId>, Vec<ClusterId>)>,
+    /// Since when `recover-groups` has advised `recover`.
+    refused_since: Option<Duration>,
 }
 
 /// Returns whether every other member has trimmed the next slot that `node` needs in group 0.
@@ -43,7 +49,7 @@ fn lacks_state(node: &Node, members: &[&Node]) -> bool {
 
 impl<'a> Repairs<'a> {
     pub(super) fn new(site: &'a Site, rng: Rng) -> Self {
-        Self { site, rng, chosen: None, orders: BTreeSet::new() }
+        Self { site, rng, chosen: None, orders: BTreeSet::new(), refused_since: None }
     }
 
     /// Applies a remedy for the problem `text` of `node`. Returns false if that changed nothing.
@@ -88,7 +94,7 @@ impl<'a> Repairs<'a> {
             Remedy::RepeatRestore => self.restore(node).await,
             Remedy::RepeatRecovery => self.recover(node, &[]).await,
             Remedy::Recover => self.recover_cluster(node).await,
-            Remedy::RecoverGroups => site.recover_groups(node).await,
+            Remedy::RecoverGroups => self.recover_groups(node).await,
             Remedy::StartOver => {
                 // A restore makes its host the first replica, and that shows the progress.
                 let shows_progress = |other: &&Node| {
@@ -250,6 +256,25 @@ impl<'a> Repairs<'a> {
         self.restore(site.listed()[0]).await;
         site.wanted().into_iter().for_each(|node| site.start(node));
         true
+    }
+
+    /// Recovers the lost groups, or the whole cluster if that command keeps advising it.
+    async fn recover_groups(&mut self, node: &Node) -> bool {
+        let reports = self.site.recover_groups(node).await;
+        let mut errors = reports.iter().filter_map(|report| report.error.as_deref());
+        let is_refused = errors.any(|error| error.contains("use `paxosctl recover`"));
+
+        let now = self.site.now();
+        self.refused_since = is_refused.then(|| self.refused_since.unwrap_or(now));
+        if self.refused_since.is_none_or(|since| now < since + REFUSAL_PATIENCE) {
+            return reports.iter().any(|report| report.successor.is_some());
+        }
+
+        self.refused_since = None;
+        match running_members(self.site, node).split_first() {
+            Some((first, others)) => self.recover(first, others).await,
+            None => false,
+        }
     }
 
     /// Recovers a cluster, unless it has the quorum with which it must serve as it is.

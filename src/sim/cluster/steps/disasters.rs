@@ -231,9 +231,9 @@ pub(super) async fn recover_groups(site: &Site, rng: &mut Rng) -> Done {
 
     let outage = Outage::any(site, &lost, rng);
     sleep(Duration::from_millis(rng.between(500, 4000))).await;
-    let is_done = site.recover_groups(node).await;
+    let reports = site.recover_groups(node).await;
     end_outage(site, outage, &lost, rng).await;
-    Some(is_done)
+    Some(reports.iter().any(|report| report.successor.is_some()))
 }
 
 pub(super) async fn supersede(site: &Site, rng: &mut Rng) -> Done {

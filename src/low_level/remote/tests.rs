@@ -17,6 +17,8 @@ use bytes::{Bytes, BytesMut};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 use tokio::sync::{Semaphore, oneshot};
 
+use self::frames::errors;
+use self::server::{AMPLE, greeted_conn};
 use crate::low_level::remote::client::call::{Call, CallKind, Phase, Progress};
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
 use crate::low_level::remote::server::connection::{LinkLimits, ServerConn};

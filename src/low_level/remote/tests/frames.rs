@@ -4,7 +4,7 @@ use core::fmt::Write as _;
 
 use super::*;
 
-fn errors() -> Vec<ClientError> {
+pub(super) fn errors() -> Vec<ClientError> {
     let rejections = [
         Rejection::NoLeader,
         Rejection::Busy,

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn greeted_conn(limits: LinkLimits) -> ServerConn {
+pub(super) fn greeted_conn(limits: LinkLimits) -> ServerConn {
     let mut conn = ServerConn::new(WELCOME, limits);
     conn.feed(&bytes_of(&Frame::Hello(HELLO)));
     assert_eq!(conn.next(), Ok(None));

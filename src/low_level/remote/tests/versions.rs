@@ -1,6 +1,5 @@
 //! Versioned reads and long polls on a link.
 
-use super::server::AMPLE;
 use super::*;
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::wire::{Version, WAITS_MAX};

@@ -1,5 +1,7 @@
 //! The options of a TLS port, and the reading of its files.
 
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
+
 use core::fmt;
 use std::fs::File;
 use std::io::Read as _;

@@ -114,6 +114,7 @@ impl ClientCache {
         } else {
             // The role's provider has a client of its own, which panics without a default for
             // cryptography. This fails if the application has chosen one.
+            #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
             let _installed = rustls::crypto::ring::default_provider().install_default();
             let with_role = builder.clone().build().map_err(describe)?;
             builder.with_credentials(Arc::clone(with_role.credentials()))

@@ -53,6 +53,7 @@ impl Trust {
         roots.add_parsable_certificates(certificates.iter().cloned());
 
         let chosen = CryptoProvider::get_default().cloned();
+        #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
         let provider = chosen.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
         Self { certificates, roots, provider }
     }

@@ -158,13 +158,17 @@ async fn handshake_flood_is_limited_and_transport_recovers() {
         ..Limits::default()
     };
     let mut attack = Attack::new(&limits);
+
+    // If every dialer of the flood is refused, it may pass between two polls.
+    let _silent = attack.connect().await;
+    let mut most = attack.host.handle.connections();
+
     let mut flood = Vec::new();
     for _ in 0..40 {
         let connecting = Raw::connect(attack.target, attack.crypto(Aim::Link), Aim::Link);
         flood.push(tokio::spawn(connecting));
     }
     let handle = attack.host.handle.clone();
-    let mut most = 0;
     eventually("the flood to pass", || {
         most = most.max(handle.connections());
         most > 0 && handle.connections() == 0

@@ -16,7 +16,7 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::base::audit::Standing;
+use crate::base::audit::{SharedAudit, Standing};
 use crate::base::clock::Clock;
 use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat::Checker;
@@ -112,8 +112,8 @@ pub(crate) struct Shared {
     pub(crate) level_hold: Hold,
     /// Whether the state machine is a host's catalog, whose library level rises with its own.
     pub(crate) is_catalog: AtomicBool,
-    /// The results of audits, if the node takes part in them.
-    pub(crate) standing: OnceLock<Arc<Standing>>,
+    /// Present if the node takes part in audits.
+    pub(crate) audit: OnceLock<Arc<SharedAudit>>,
     /// The name of the application, for backups.
     pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
@@ -192,7 +192,7 @@ impl Shared {
             fields_ignored: AtomicU64::new(0),
             level_hold: Hold::default(),
             is_catalog: AtomicBool::new(false),
-            standing: OnceLock::new(),
+            audit: OnceLock::new(),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(false),
@@ -278,12 +278,12 @@ impl Shared {
 
     /// Returns whether the state has lost an audit and is not repaired yet.
     pub(crate) fn is_diverged(&self) -> bool {
-        self.standing.get().is_some_and(|standing| standing.is_diverged())
+        self.audit.get().is_some_and(|audit| audit.is_diverged())
     }
 
     /// Returns whether the state has yet to be compared before it serves. Rule H18.
     pub(crate) fn is_unverified(&self) -> bool {
-        self.standing.get().is_some_and(|standing| standing.is_unverified())
+        self.audit.get().is_some_and(|audit| audit.is_unverified())
     }
 
     /// Returns whether the state was given up for a peer's copy, which is not complete yet.
@@ -325,7 +325,7 @@ impl Shared {
 
     /// Returns why no snapshot or digest may come from the replayed state.
     pub(crate) fn replay_objection(&self) -> Option<&'static str> {
-        self.standing.get()?.replay_objection()
+        self.audit.get()?.standing(Standing::replay_objection)
     }
 
     /// Returns whether the state is incomplete, or has diverged and no repair is under way that is

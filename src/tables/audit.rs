@@ -20,7 +20,7 @@ use super::state::State;
 use crate::app::inspect::encode;
 use crate::base::audit::{
     Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, Measurement,
-    Replayable, Standing, StateAccess, Subject,
+    Replayable, SharedAudit, Standing, StateAccess, Subject,
 };
 use crate::types::codec::cbor::fields::hash_bytes;
 
@@ -64,7 +64,7 @@ pub(super) struct Audited {
     declared: Vec<(&'static str, u64)>,
     /// The state after the last command or copy.
     current: Mutex<(Slot, Arc<Summary>)>,
-    standing: OnceLock<Arc<Standing>>,
+    audit: OnceLock<Arc<SharedAudit>>,
 }
 
 impl Audited {
@@ -72,7 +72,7 @@ impl Audited {
         let tables = schema.own_tables().iter();
         let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
-        Self { program, declared, current, standing: OnceLock::new() }
+        Self { program, declared, current, audit: OnceLock::new() }
     }
 
     fn current(&self) -> MutexGuard<'_, (Slot, Arc<Summary>)> {
@@ -98,7 +98,7 @@ impl Audited {
 
     /// Returns whether the replay since the start may be made durable. Rule H20.
     pub(super) fn may_be_stored(&self) -> bool {
-        self.standing.get().is_none_or(|standing| standing.replay_objection().is_none())
+        self.audit.get().is_none_or(|audit| audit.standing(Standing::replay_objection).is_none())
     }
 
     /// The first field covers all rows. The others only name the table that differs.
@@ -149,8 +149,8 @@ impl Replayable for Audited {
 
     fn fork(&self) -> Option<Box<dyn Replayable>> {
         let current = Mutex::new(self.current().clone());
-        let standing = OnceLock::new();
-        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, standing }))
+        let audit = OnceLock::new();
+        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, audit }))
     }
 
     fn capture(&self) -> io::Result<Capture> {
@@ -174,7 +174,7 @@ impl Replayable for Audited {
         Err(no_second_copy())
     }
 
-    fn observe(&self, standing: &Arc<Standing>) {
-        self.standing.get_or_init(|| Arc::clone(standing));
+    fn observe(&self, audit: &Arc<SharedAudit>) {
+        self.audit.get_or_init(|| Arc::clone(audit));
     }
 }

@@ -142,13 +142,14 @@ fn service_folders_import_only_from_lower_layers() {
 }
 
 #[test]
-fn service_decisions_do_no_io() {
+fn decisions_do_no_io() {
     let mut sources = all();
     sources.retain(|source| {
         let is_decision =
             source.text.lines().next().is_some_and(|line| line.contains("without I/O"));
         source.path.starts_with("src/service/")
             && (is_decision || source.path.contains("/protocol/"))
+            || source.path.starts_with("src/base/audit/rules/")
     });
     assert!(sources.len() > 10, "found only {} files", sources.len());
 

@@ -496,6 +496,14 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn keep_state_needs_no_report_from_a_replica_behind_the_trimmed_log() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(170_000_535, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn recover_helps_a_group_whose_survivor_cannot_finish_its_replay() {
         let arguments = ClusterArguments::default();
         let outcome = arguments.simulation().run_seed(170_000_760, &arguments.options());

@@ -2,15 +2,13 @@
 //! See "Audits and repair" in protocol.md.
 //!
 //! The leader proposes a [`Marker`] that asks for a check. Each replica answers with a [`Report`]
-//! of its state at that slot. The leader then proposes the [`Verdict`], if it changes anything.
+//! of its state at that slot. The leader then proposes a verdict, if it changes anything.
+//! [`rules`] makes every decision. The other modules connect it to a node.
 
-mod budget;
 mod files;
-mod marker;
 mod pauses;
-mod report;
-mod standing;
-mod verdict;
+mod rules;
+mod shared;
 
 use core::any::Any;
 use core::fmt;
@@ -22,18 +20,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 
-pub(crate) use self::budget::Budget;
 pub(crate) use self::files::{AuditDir, Durability};
-pub(crate) use self::marker::{Action, Marker};
 pub(crate) use self::pauses::Pauses;
-pub(crate) use self::report::{
-    AuditFrame, Evidence, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
-};
-pub(crate) use self::standing::{Impasse, Record, Replay, Standing};
-pub(crate) use self::verdict::{Electorate, Loser, Verdict};
-
-/// Routine work that pauses a replica for longer than this is avoided where possible.
-pub(crate) const LONG_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) use self::rules::*;
+pub(crate) use self::shared::SharedAudit;
 
 /// The settings of a node that audits depend on.
 #[derive(Clone, Debug)]
@@ -41,26 +31,6 @@ pub(crate) struct AuditOptions {
     pub(crate) data_dir: PathBuf,
     pub(crate) accept_changed_replay: bool,
     pub(crate) repair_without_evidence: bool,
-}
-
-/// The kind of state that a group's replicas compare.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Subject {
-    #[default]
-    App,
-    /// A state on disk with a running digest for each table.
-    Tables,
-}
-
-/// What a check hashes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Depth {
-    /// The state in memory. This can show a difference between equal states.
-    Quick,
-    /// The state as a snapshot would restore it.
-    Thorough,
-    /// That, and the state that a replay from the last agreed snapshot gives.
-    Replay,
 }
 
 /// The result of hashing a state.
@@ -117,8 +87,8 @@ pub(crate) trait Replayable: Send + Sync {
     fn image(&self) -> io::Result<Vec<u8>>;
     /// Returns a second state machine, with the state of an image.
     fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
-    /// Gives the standing to a state that stores itself when it is closed. Rule H20.
-    fn observe(&self, _standing: &Arc<Standing>) {}
+    /// Gives the audit to a state that stores itself when it is closed. Rule H20.
+    fn observe(&self, _audit: &Arc<SharedAudit>) {}
 }
 
 /// An audit's access to the state of an app, or to its tables.

@@ -200,12 +200,12 @@ impl<M: StateMachine> GroupBuilder<M> {
         }
 
         let mut supervisor = Supervisor::new(format.replica, Arc::clone(&shared), workers);
+        let Resources { audit_budget, record_budget, .. } = host.resources();
         if let Some(audit) = self.audit
-            && let Some(recorder) = applier.enable_audits(&audit, &format, codec).await
+            && let Some(recorder) =
+                applier.enable_audits(&audit, &format, audit_budget.clone(), codec).await
         {
-            let Resources { audit_budget, record_budget, .. } = host.resources();
             let record_budget = if is_main { Budget::default() } else { record_budget.clone() };
-            driver.enable_audits(audit_budget.clone(), audit.repair_without_evidence);
             driver.enable_records(Arc::clone(&recorder), record_budget);
             supervisor.recorder = Some(recorder);
         }

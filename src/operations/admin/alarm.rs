@@ -5,6 +5,7 @@ use std::sync::Arc;
 use paxos_core::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
+use crate::base::audit::Standing;
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
 use crate::runtime::shared::Shared;
@@ -29,11 +30,9 @@ pub(super) async fn clear(replica: ReplicaId, groups: Vec<Arc<Shared>>) -> Answe
 
     let mut cleared = 0;
     for shared in groups {
-        let Some(standing) = shared.standing.get() else { continue };
-        standing.change(|record| {
-            cleared += usize::from(record.diverged.is_none() && record.alarm.take().is_some());
-        });
-        if let Err(error) = Arc::clone(standing).store().await {
+        let Some(audit) = shared.audit.get() else { continue };
+        cleared += usize::from(audit.change(Standing::clear_alarm));
+        if let Err(error) = Arc::clone(audit).store().await {
             return failed(format!("{error}; the alarm will return after a restart"));
         }
     }

@@ -6,6 +6,7 @@ use paxos_core::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use crate::base::audit::{Choice, Standing};
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
 use crate::runtime::mailbox::Control;
@@ -28,26 +29,25 @@ pub struct KeptStateReport {
 pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
     let failed =
         |reason: &str| Answer::Error(Fault { code: FaultCode::Failed, reason: reason.to_owned() });
-    let Some(standing) = shared.standing.get().filter(|standing| standing.choose()) else {
+    let Some(audit) = shared.audit.get().filter(|audit| audit.change(Standing::choose)) else {
         return failed("this replica's state is not waiting for a choice; see `paxosctl health`");
     };
 
-    let losses = shared.metrics().states_diverged;
+    let is_overruled = || audit.standing(Standing::choice) == Choice::Overruled;
     let verdict = async {
-        while standing.record().is_chosen {
+        while audit.is_diverged() && !is_overruled() {
             shared.request(Control::Recheck);
             sleep(ASK_INTERVAL).await;
         }
     };
     if timeout(VERDICT_TIMEOUT, verdict).await.is_err() {
         return failed(
-            "no verdict has kept this state yet: that needs a leader, and a state that has dropped \
-             no field and that the absent voters could make win; the choice stands until this node \
-             restarts",
+            "no verdict has kept this state yet: that needs a leader, so start a quorum of the \
+             voters; the choice stands until this node restarts",
         );
     }
 
-    if shared.metrics().states_diverged > losses {
+    if is_overruled() {
         return failed("another state was kept first");
     }
     Answer::StateKept(KeptStateReport { replica })

@@ -52,7 +52,6 @@ mod timers;
 mod timing;
 mod transfer;
 mod upgrade;
-mod verification;
 
 pub(crate) use self::snapshot_state::SnapshotInit;
 pub(crate) use self::start::{DriverParts, client_id};
@@ -71,13 +70,12 @@ use paxos_core::port::{DiskSpace, Transport, TransportEvent};
 use paxos_core::replica::Replica;
 use paxos_core::trace::{Event, Packet};
 
+use crate::base::audit::Comparison;
 use crate::base::clock::{Alarm, Clock};
 use crate::runtime::driver::approval::Approvals;
-use crate::runtime::driver::audit::Auditor;
 use crate::runtime::driver::clock_watch::ClockWatch;
 use crate::runtime::driver::commit_delay::CommitDelay;
 use crate::runtime::driver::dispatch::ForwardedBatch;
-use crate::runtime::driver::divergence::Comparison;
 use crate::runtime::driver::handover::Handover;
 use crate::runtime::driver::heartbeats::Heartbeats;
 use crate::runtime::driver::inputs::Inbox;
@@ -108,6 +106,7 @@ use crate::runtime::wire::backlog::Backlog;
 use crate::runtime::wire::in_transit::InTransit;
 use crate::runtime::worker::journal::{Job, Journal, WriteTracker};
 use crate::types::error::StopReason;
+use crate::types::machine::StateDigest;
 use crate::types::options::NodeOptions;
 
 /// The state of the driver task. The submodules implement its methods, one topic each.
@@ -157,9 +156,9 @@ pub(crate) struct Driver {
     changes: Changes,
     pages: Pages,
     snapshots: Snapshots,
-    comparison: Comparison,
-    /// Present if the node takes part in audits.
-    auditor: Option<Box<Auditor>>,
+    comparison: Comparison<StateDigest>,
+    /// The slot at which a majority had another digest, and the stop that waits for a verdict.
+    outvoted: Option<Box<(Slot, StopReason)>>,
     records: Option<Box<RecordSchedule>>,
     repair: Repair,
     history: HistoryCheck,

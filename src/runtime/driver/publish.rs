@@ -43,7 +43,7 @@ impl Driver {
             published.core = self.replica.counters();
             published.transport = self.transport.counters();
             published.snapshots = self.snapshots.status();
-            published.comparison = self.comparison.status(self.history_conflict());
+            published.comparison = self.comparison_status();
             published.levels = self.releases.levels(self.replica.peers());
             published.mismatches = self.peer_configs.mismatches(self.replica.peers());
 

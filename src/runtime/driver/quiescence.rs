@@ -323,7 +323,7 @@ impl Driver {
             return;
         }
 
-        let is_auditing = self.auditor.as_ref().is_some_and(|auditor| auditor.is_busy(now));
+        let is_auditing = self.read_audit(|audit| audit.is_busy(now)) == Some(true);
         if is_auditing || self.repair.is_busy() || !self.settle_snapshots(now) {
             return;
         }

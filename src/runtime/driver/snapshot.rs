@@ -360,7 +360,7 @@ impl Driver {
 
     /// Installs a snapshot in the replica, now that the state machine includes it.
     pub(super) fn on_restored(&mut self, meta: &SnapshotMeta, now: Time) {
-        self.on_tables_restored(meta.slot);
+        self.on_state_copied(meta.slot);
         match self.replica.install(meta, now) {
             Ok(()) => {
                 let slot = meta.slot;

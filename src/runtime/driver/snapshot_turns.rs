@@ -47,7 +47,7 @@ impl Turns {
 impl Driver {
     /// Returns the leader, if both it and this replica take turns.
     fn turn_keeper(&self) -> Option<ReplicaId> {
-        self.auditor.as_ref()?;
+        self.audit_subject()?;
         let leader = self.leader?.leader();
         (leader == self.id || self.releases.knows(leader, AUDITS)).then_some(leader)
     }

@@ -9,11 +9,11 @@ use paxos_core::port::{DiskSpace, Format, Transport};
 use paxos_core::replica::Replica;
 use tokio::sync::mpsc;
 
+use crate::base::audit::Comparison;
 use crate::base::clock::Clock;
 use crate::runtime::driver::approval::Approvals;
 use crate::runtime::driver::clock_watch::ClockWatch;
 use crate::runtime::driver::commit_delay::CommitDelay;
-use crate::runtime::driver::divergence::Comparison;
 use crate::runtime::driver::early_apply::EarlyApply;
 use crate::runtime::driver::handover::Handover;
 use crate::runtime::driver::heartbeats::Heartbeats;
@@ -113,7 +113,7 @@ impl Driver {
             handover: Handover::default(),
             pages: Pages::default(),
             comparison: Comparison::default(),
-            auditor: None,
+            outvoted: None,
             records: None,
             repair: Repair::default(),
             history,

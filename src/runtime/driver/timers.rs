@@ -116,13 +116,11 @@ impl Driver {
             at_latest(at);
         }
 
-        if let Some(auditor) = &self.auditor
-            && let Some(at) = self.repair.wake_at().or(auditor.wake_at(now))
-        {
+        if let Some(at) = self.repair.wake_at() {
             at_latest(at);
         }
 
-        if let Some(at) = self.auditor.as_ref().and_then(|auditor| auditor.verification.wake_at()) {
+        if let Some(at) = self.read_audit(|audit| audit.wake_at(now)).flatten() {
             at_latest(at);
         }
 

@@ -46,6 +46,8 @@ pub(crate) const AUDITS: u64 = 1 << 6;
 pub(crate) const EVIDENCE: u64 = 1 << 17;
 /// The node audits tables, with evidence. Only one that runs tables announces it.
 pub(crate) const TABLE_AUDITS: u64 = 1 << 26;
+/// The node sends and weighs the pasts of audited states.
+pub(crate) const PASTS: u64 = 1 << 27;
 /// The backoff between announcements grows to this many election timeouts.
 const BACKOFF_MAX: u32 = 64;
 
@@ -178,8 +180,8 @@ impl Driver {
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let features = features
             | match self.audit_subject() {
-                Some(Subject::App) => AUDITS | EVIDENCE,
-                Some(Subject::Tables) => TABLE_AUDITS,
+                Some(Subject::App) => AUDITS | EVIDENCE | PASTS,
+                Some(Subject::Tables) => TABLE_AUDITS | PASTS,
                 None => 0,
             };
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };

@@ -27,7 +27,7 @@ use paxos_core::value::Value;
 use tokio::sync::oneshot;
 
 use self::copies::{CopyEvent, CopyJob};
-use crate::base::audit::{Depth, Report};
+use crate::base::audit::Inspected;
 use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::snapshot::frame::Name;
@@ -195,8 +195,8 @@ pub(crate) enum WorkerEvent {
 /// What the apply task did for an audit.
 #[derive(Debug)]
 pub(crate) enum AuditEvent {
-    /// It hashed the state, which took `cost` of CPU time. It paused unless it had a fork.
-    Report { slot: Slot, report: Report, depth: Depth, cost: Duration, is_forked: bool },
+    /// It hashed the state.
+    Report(Inspected),
     /// It applies commands again after [`ApplyMsg::Record`].
     Captured { pauses_long: bool },
     /// That record is written, skipped or has failed. The next one should wait for `pause`.

@@ -1,10 +1,12 @@
 //! Keeps a recent state of an app, or the digests of its tables, in a file, so that the next start
-//! can check its replay. See docs/formats/app.md for the layout.
+//! can check its replay. A second file has the past of that state.
+//! See docs/formats/app.md for the layout.
 //!
 //! # Invariants
 //!
 //! - A state that is unverified, has lost a verdict, or whose replay has changed, is not recorded.
 //! - A record is replaced only by one of a later slot, or after an operator has accepted a change.
+//! - A past is written after the record that it belongs to, and never after a restore has ended it.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -16,8 +18,9 @@ use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_env::fs;
 use tokio::sync::Semaphore;
 
-use crate::base::audit::{AuditDir, Capture, Durability, Replayable, Subject};
-#[cfg(feature = "service")]
+use crate::base::audit::{
+    AuditDir, Capture, Durability, Past, RecordHead, Replayable, SharedAudit, Standing, Subject,
+};
 use crate::base::blocking::spawn_blocking;
 use crate::base::problem::Problem;
 use crate::runtime::shared::Shared;
@@ -26,6 +29,7 @@ use crate::runtime::worker::thread::{on_thread, on_thread_blocking};
 const VERSION: u8 = 1;
 const APP_FILE: &str = "recorded";
 const TABLES_FILE: &str = "digests";
+const PAST_FILE: &str = "past";
 const NOT_RECORDED: &str = "state_not_recorded";
 /// Records take one part in this many of one core's time.
 const CPU_SHARE: u32 = 200;
@@ -39,28 +43,37 @@ static FINISHING: Semaphore = Semaphore::const_new(16);
 /// A record that an earlier incarnation wrote.
 pub(super) struct Stored {
     pub(super) slot: Slot,
-    /// Whether a majority had agreed with that incarnation.
-    pub(super) was_confirmed: bool,
-    pub(super) is_of_other_program: bool,
+    /// Whether the replay passes through its slot.
+    pub(super) is_replayed: bool,
     pub(super) record: Bytes,
+}
+
+/// A past that has yet to be written.
+pub(super) struct NewPast {
+    /// The slot of the last command when it was taken.
+    slot: Slot,
+    /// The number of restores until then.
+    restores: u64,
+    past: Option<Past>,
 }
 
 pub(crate) struct Recorder {
     state: Mutex<Arc<dyn Replayable>>,
-    subject: Subject,
+    audit: Arc<SharedAudit>,
     shared: Arc<Shared>,
     dir: AuditDir,
     /// The start of this replica's records.
     owner: Vec<u8>,
     recorded: AtomicU64,
-    /// Locked while the file is written.
+    restores: AtomicU64,
+    /// Locked while a file is written.
     is_finished: Mutex<bool>,
 }
 
 impl Recorder {
     pub(crate) fn new(
         state: Arc<dyn Replayable>,
-        subject: Subject,
+        audit: Arc<SharedAudit>,
         shared: Arc<Shared>,
         dir: AuditDir,
         cluster: ClusterId,
@@ -71,9 +84,10 @@ impl Recorder {
         owner.extend(replica.number().to_le_bytes());
 
         let recorded = AtomicU64::new(0);
+        let restores = AtomicU64::new(0);
         let state = Mutex::new(state);
         let is_finished = Mutex::new(false);
-        Arc::new(Self { state, subject, shared, dir, owner, recorded, is_finished })
+        Arc::new(Self { state, audit, shared, dir, owner, recorded, restores, is_finished })
     }
 
     fn lock_state(&self) -> MutexGuard<'_, Arc<dyn Replayable>> {
@@ -90,7 +104,7 @@ impl Recorder {
     }
 
     fn file(&self) -> &'static str {
-        match self.subject {
+        match self.audit.subject {
             Subject::App => APP_FILE,
             Subject::Tables => TABLES_FILE,
         }
@@ -107,6 +121,7 @@ impl Recorder {
     pub(crate) async fn remove(dir: AuditDir) {
         let remove = move || {
             let remove_file = |name| fs::remove_file(dir.path().join(name));
+            drop(remove_file(PAST_FILE));
             remove_file(APP_FILE).or_else(|_| remove_file(TABLES_FILE))?;
             fs::remove_dir(dir.path())
         };
@@ -114,32 +129,64 @@ impl Recorder {
         let _ = spawn_blocking(remove).await;
     }
 
-    /// Reads the record, unless there is none or it belongs to an earlier replica or cluster.
-    pub(super) fn load(&self) -> io::Result<Option<Stored>> {
-        let path = self.dir.path().join(self.file());
-        let bytes = match fs::read(&path) {
+    fn damaged(&self, name: &str) -> io::Error {
+        io::Error::other(format!("{} is damaged", self.dir.path().join(name).display()))
+    }
+
+    /// Returns a file's slot and the rest, unless it is missing or of an earlier replica or cluster.
+    fn read(&self, name: &str) -> io::Result<Option<(Slot, Bytes)>> {
+        let bytes = match fs::read(self.dir.path().join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => Bytes::from(read?),
         };
 
-        let damaged = || io::Error::other(format!("{} is damaged", path.display()));
-        let (body, check) = bytes.split_last_chunk().ok_or_else(damaged)?;
+        let (body, check) = bytes.split_last_chunk().ok_or_else(|| self.damaged(name))?;
         if body.is_empty() || crc32c::crc32c(body) != u32::from_le_bytes(*check) {
-            return Err(damaged());
+            return Err(self.damaged(name));
         }
         let Some(rest) = body.strip_prefix(&self.owner[..]) else { return Ok(None) };
+        let (slot, rest) = rest.split_first_chunk().ok_or_else(|| self.damaged(name))?;
+        Ok(Some((Slot::new(u64::from_le_bytes(*slot)), bytes.slice_ref(rest))))
+    }
 
-        let (slot, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
-        let (program, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
-        let (was_confirmed, record) = rest.split_first().ok_or_else(damaged)?;
-        let slot = u64::from_le_bytes(*slot);
-        self.recorded.store(slot, Ordering::Relaxed);
-        Ok(Some(Stored {
-            slot: Slot::new(slot),
-            was_confirmed: *was_confirmed == 1,
-            is_of_other_program: u64::from_le_bytes(*program) != self.state().program(),
-            record: bytes.slice_ref(record),
-        }))
+    fn write(
+        &self,
+        name: &str,
+        slot: Slot,
+        rest: &[&[u8]],
+        durability: Durability,
+    ) -> io::Result<()> {
+        let slot = slot.number().to_le_bytes();
+        let mut parts = vec![&self.owner[..], &slot[..]];
+        parts.extend(rest);
+        let check = parts.iter().copied().fold(0, crc32c::crc32c_append).to_le_bytes();
+        parts.push(&check);
+        self.dir.write(name, &parts, durability)
+    }
+
+    /// Reads the record and the past of an earlier incarnation, and tells the audit of them.
+    pub(super) fn load(&self) -> io::Result<Option<Stored>> {
+        let record = self.load_record();
+        // A damaged past counts as unknown, and the next confirmation replaces it.
+        if let Ok(Some((slot, bytes))) = self.read(PAST_FILE)
+            && let Ok(Some(past)) = postcard::from_bytes(&bytes)
+        {
+            self.audit.change(|standing| standing.on_past_found(slot, past));
+        }
+        record
+    }
+
+    fn load_record(&self) -> io::Result<Option<Stored>> {
+        let Some((slot, bytes)) = self.read(self.file())? else { return Ok(None) };
+        let (program, rest) = bytes.split_first_chunk().ok_or_else(|| self.damaged(self.file()))?;
+        let (was_confirmed, record) =
+            rest.split_first().ok_or_else(|| self.damaged(self.file()))?;
+        self.recorded.store(slot.number(), Ordering::Relaxed);
+
+        let is_of_other_program = u64::from_le_bytes(*program) != self.state().program();
+        let head = RecordHead { slot, was_confirmed: *was_confirmed == 1, is_of_other_program };
+        let is_replayed = self.audit.change(|standing| standing.on_record_found(head));
+        Ok(Some(Stored { slot, is_replayed, record: bytes.slice_ref(record) }))
     }
 
     /// Lets a record of the same slot replace the stored one.
@@ -149,25 +196,69 @@ impl Recorder {
 
     fn is_new(&self, slot: Slot) -> bool {
         slot.number() > self.recorded.load(Ordering::Relaxed)
-            && !self.shared.is_unverified()
-            && self.shared.standing.get().is_some_and(|standing| standing.may_be_kept())
     }
 
-    /// Returns whether there is a state to record.
+    pub(super) fn has_new_state(&self) -> bool {
+        self.is_new(self.state().slot())
+    }
+
+    /// Returns whether there is a state or a past to record.
     pub(crate) fn is_outdated(&self) -> bool {
         let slot = self.lock_state().slot();
-        self.is_new(slot)
+        self.audit.standing(|standing| {
+            (self.is_new(slot) || standing.has_past_to_record(slot)) && standing.may_be_recorded()
+        })
+    }
+
+    /// Returns the past if it has changed. Call it before the state is captured.
+    pub(super) fn new_past(&self) -> Option<NewPast> {
+        let slot = self.state().slot();
+        let restores = self.restores.load(Ordering::Acquire);
+        self.audit.standing(|standing| {
+            let is_new = standing.has_past_to_record(slot);
+            is_new.then(|| NewPast { slot, restores, past: standing.past().cloned() })
+        })
+    }
+
+    /// Records that a peer's snapshot has replaced the state whose past is stored.
+    pub(super) async fn forget_past(self: Arc<Self>) -> io::Result<()> {
+        let restores = self.restores.fetch_add(1, Ordering::AcqRel) + 1;
+        let past = NewPast { slot: Slot::ZERO, restores, past: Some(Past::default()) };
+        let forget = move || {
+            let _writing = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+            self.write_past(&past, Durability::New)
+        };
+        spawn_blocking(forget).await?
+    }
+
+    fn write_past(&self, new: &NewPast, durability: Durability) -> io::Result<()> {
+        if new.restores != self.restores.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let bytes = postcard::to_stdvec(&new.past).expect("a past is plain data");
+        self.write(PAST_FILE, new.slot, &[&bytes], durability)?;
+        self.audit.change(|standing| standing.on_past_recorded(new.past.as_ref()));
+        Ok(())
     }
 
     /// Writes a record of a running node. Returns the time over which that stays within
     /// [`CPU_SHARE`] and 1 MB/s.
-    pub(super) async fn store_routinely(self: Arc<Self>, capture: io::Result<Capture>) -> Duration {
-        let pause = capture.as_ref().map_or(FAILURE_PAUSE, |capture| {
-            Duration::from_micros(capture.record.len() as u64).max(capture.cost * CPU_SHARE)
-        });
+    pub(super) async fn store_routinely(
+        self: Arc<Self>,
+        capture: Option<io::Result<Capture>>,
+        past: Option<NewPast>,
+    ) -> Duration {
+        let pause = match &capture {
+            None => Duration::ZERO,
+            Some(Err(_)) => FAILURE_PAUSE,
+            Some(Ok(Capture { record, cost, .. })) => {
+                Duration::from_micros(record.len() as u64).max(*cost * CPU_SHARE)
+            }
+        };
 
         let problems = self.shared.problems.clone();
-        if let Err(error) = on_thread(move || self.store(&capture?, Durability::OldOrNew)).await {
+        let store = move || self.store(capture.transpose()?, past, Durability::OldOrNew);
+        if let Err(error) = on_thread(store).await {
             let cause = format!("a restart cannot check its replay of recent commands: {error}");
             let remedy = "correct the cause, or run `paxosctl snapshot` before the next upgrade";
             problems.report(Problem::warning(NOT_RECORDED, cause, remedy));
@@ -177,31 +268,27 @@ impl Recorder {
         pause
     }
 
-    fn store(&self, capture: &Capture, durability: Durability) -> io::Result<()> {
-        let Capture { slot, record, .. } = capture;
+    fn store(
+        &self,
+        capture: Option<Capture>,
+        past: Option<NewPast>,
+        durability: Durability,
+    ) -> io::Result<()> {
         let is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
-        if *is_finished || !self.is_new(*slot) {
+        if *is_finished || !self.audit.standing(Standing::may_be_recorded) {
             return Ok(());
         }
-        if self.shared.is_disk_low() && record.len() > LOW_DISK_BYTES_MAX {
-            return Err(io::Error::other("the disk is low on space"));
-        }
 
-        let mut head = self.owner.clone();
-        head.extend(slot.number().to_le_bytes());
-        head.extend(self.state().program().to_le_bytes());
-        head.push(self.is_confirmed().into());
-        let check = crc32c::crc32c_append(crc32c::crc32c(&head), record).to_le_bytes();
-        self.dir.write(self.file(), &[&head, record, &check], durability)?;
-        self.recorded.store(slot.number(), Ordering::Relaxed);
-        Ok(())
-    }
-
-    fn is_confirmed(&self) -> bool {
-        match self.subject {
-            Subject::App => self.shared.status().comparison.confirmed.is_some(),
-            Subject::Tables => self.shared.standing.get().is_some_and(|own| own.is_confirmed()),
+        if let Some(Capture { slot, record, .. }) = capture.filter(|new| self.is_new(new.slot)) {
+            if self.shared.is_disk_low() && record.len() > LOW_DISK_BYTES_MAX {
+                return Err(io::Error::other("the disk is low on space"));
+            }
+            let program = self.state().program().to_le_bytes();
+            let was_confirmed = [u8::from(self.audit.standing(Standing::is_confirmed))];
+            self.write(self.file(), slot, &[&program, &was_confirmed, &record], durability)?;
+            self.recorded.store(slot.number(), Ordering::Relaxed);
         }
+        past.map_or(Ok(()), |past| self.write_past(&past, durability))
     }
 
     /// Records the state of a node that has stopped.
@@ -223,7 +310,9 @@ impl Recorder {
     }
 
     fn store_last(&self, durability: Durability) -> io::Result<()> {
-        let stored = self.state().capture().and_then(|capture| self.store(&capture, durability));
+        let past = self.new_past();
+        let capture = self.has_new_state().then(|| self.state().capture()).transpose();
+        let stored = capture.and_then(|capture| self.store(capture, past, durability));
         *self.is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
         stored
     }

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::base::audit::{AuditDir, Standing};
+use crate::base::audit::{AuditDir, SharedAudit};
 use crate::low_level::host::{Host, HostError};
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::worker::recorder::Recorder;
@@ -456,7 +456,7 @@ impl Groups {
             // An old copy may name a retired id, and the storage's refusal would count as a fault.
             drop(self.log.barrier().await);
             if let Some(dir) = &self.settings.dir {
-                let removed = Standing::remove(dir, group).await;
+                let removed = SharedAudit::remove(dir, group).await;
                 removed.map_err(|error| failed(format!("cannot remove its old audit: {error}")))?;
             }
         }

@@ -39,7 +39,7 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
 /// may have had another effect this time. Tables pass no barrier before their comparison.
 async fn wait_for_comparison(node: &AnyReplica) {
     let shared = node.shared();
-    let is_app = shared.standing.get().is_some_and(|standing| standing.subject == Subject::App);
+    let is_app = shared.audit.get().is_some_and(|audit| audit.subject == Subject::App);
     let is_compared = is_app && node.membership().members().count() > 1;
     if !is_compared || shared.metrics().commands_applied == 0 {
         return;

@@ -12,7 +12,7 @@ use crate::operations::admin::{Answer, Handler, Request};
 use crate::service::TestCluster;
 use crate::types::error::{ClientError, Rejection};
 
-async fn keep_state(node: &AppNode<Ledger>) -> Answer {
+pub(super) async fn keep_state<A: App>(node: &AppNode<A>) -> Answer {
     Handler::new(node.node().unwrap(), None).answer(Request::KeepState).await
 }
 
@@ -130,5 +130,24 @@ fn removal_of_the_absent_voter_decides_nothing() {
         })
         .await;
         waits_for_a_choice(&nodes).await;
+    });
+}
+
+#[test]
+fn choice_holds_when_the_other_party_is_down_and_the_third_voter_needs_a_snapshot() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let mut nodes = undecided(&cluster).await;
+        for node in &nodes {
+            node.node().unwrap().trim(None).await.unwrap();
+        }
+        cluster.stop(0).await;
+        nodes[0] = cluster.open(2, Ledger::default()).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+
+        assert!(matches!(keep_state(&nodes[1]).await, Answer::StateKept(_)));
+        assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
+        nodes.push(cluster.restart(0, Ledger::default()).await.unwrap());
+        assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
     });
 }

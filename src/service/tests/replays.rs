@@ -4,6 +4,7 @@ use futures::future::join_all;
 use paxos_env::fs;
 
 use super::audits::{alarm, confirmed, one_answer, read, shared, until};
+use super::disputes::keep_state;
 use super::support::groups::{Counter, add, create, group, settled, sum_of};
 use super::support::simulation::{Scratch, copy_files};
 use super::*;
@@ -59,7 +60,7 @@ async fn open_new(cluster: &TestCluster, size: usize) -> Vec<AppNode<New>> {
 
 /// Waits for the verdict that nobody can repair the node, and checks that it gives no answer.
 async fn refuses<A: App<Command = (), Reply = ()>>(node: &AppNode<A>, cause: &str) {
-    until("the verdict", || shared(node).standing.get().unwrap().refusal().is_some()).await;
+    until("the verdict", || shared(node).audit.get().unwrap().refusal().is_some()).await;
     until(cause, || node.health().to_string().contains(cause)).await;
 
     let refusal = Err(ClientError::Rejected(Rejection::Diverged));
@@ -197,6 +198,33 @@ fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
         let old = cluster.restart(0, Old::default()).await.unwrap();
         assert_eq!(total(&nodes[1..]).await, 100);
         confirmed(&shared(&old)).await;
+    });
+}
+
+#[test]
+fn two_replays_neither_replace_nor_stop_the_only_confirmed_state() {
+    simulate(async {
+        for has_digest in [false, true] {
+            let mut cluster = TestCluster::new(3).unwrap();
+            cluster.settings_mut().node.digest_slots = 4;
+            let old = cluster.start(|| Old { total: 0, has_digest }).await.unwrap();
+            cluster.stop(2).await;
+            sell_hundred(&old[..2]).await;
+            confirmed(&shared(&old[0])).await;
+            cluster.stop(1).await;
+            fs::remove_dir_all(cluster.dir(1)).unwrap();
+
+            let open = async |index| cluster.open(index, New { total: 0, has_digest }).await;
+            let new = [open(2).await.unwrap(), open(1).await.unwrap()];
+            sleep(Duration::from_secs(20)).await;
+            assert!(new.iter().all(|node| node.health().to_string().contains("keep-state")));
+
+            keep_state(&old[0]).await;
+            assert_eq!(read(&old[0], |till| till.total).await, 100);
+            if !has_digest {
+                assert_eq!(total(&new).await, 100);
+            }
+        }
     });
 }
 

@@ -203,8 +203,6 @@ fn created_group_is_rebuilt_before_it_answers() {
     });
 }
 
-/// **H19** Of two states of tables that H11 ranks alike up to the number of reports, a verdict prefers
-/// the one that is known to have been served up to a later slot.
 #[test]
 fn h19_two_replays_do_not_outvote_the_tables_that_served() {
     simulate(async {
@@ -220,6 +218,35 @@ fn h19_two_replays_do_not_outvote_the_tables_that_served() {
         join_all(nodes.iter().map(assert_first_answers)).await;
         assert_first_answers(&old[0]).await;
         assert!(nodes.iter().all(has_alarm) && !has_alarm(&old[0]));
+    });
+}
+
+#[test]
+fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
+    simulate(async {
+        for restarts in [false, true] {
+            let cluster = TestCluster::new(3).unwrap();
+            let mut old = cluster.start_tables::<Shop<FIRST>>().await.unwrap();
+            old[1].execute(Command::Pay(2)).await.unwrap();
+            sleep(Duration::from_secs(2)).await;
+            cluster.stop(1).await;
+            old[0].execute_all(history()).await.unwrap();
+            sleep(Duration::from_secs(3)).await;
+
+            wipe(&cluster, 2).await;
+            let returned = cluster.open_tables::<Shop<NEXT>>(1).await.unwrap();
+            let is_disputed = || returned.health().to_string().contains("keep-state");
+            until_within(PATIENCE, "the dispute", is_disputed).await;
+            if restarts {
+                kill(&cluster, &[0]).await;
+                old[0] = cluster.open_tables(0).await.unwrap();
+            }
+
+            let joined = cluster.open_tables::<Shop<NEXT>>(2).await.unwrap();
+            tokio::join!(assert_first_answers(&returned), assert_first_answers(&joined));
+            assert_first_answers(&old[0]).await;
+            assert!(!has_alarm(&old[0]));
+        }
     });
 }
 

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::ready;
+use futures::future::{OptionFuture, ready};
 use paxos_core::ids::Slot;
 
 use super::Applier;
-use crate::base::audit::{LONG_PAUSE, Replay, Subject};
+use crate::base::audit::{LONG_PAUSE, Replayed};
 use crate::base::problem::Problem;
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::worker::recorder::{Recorder, Stored};
@@ -25,15 +25,12 @@ const NOT_CHECKED: &str = "replay_not_checked";
 /// The largest initial state that is kept in memory, for a replay that settles a dispute.
 const INITIAL_BYTES_MAX: usize = 1 << 20;
 
-#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Records {
     pub(super) recorder: Arc<Recorder>,
     /// The image of the initial state, if the replica started from it.
     pub(super) initial: Option<Bytes>,
     /// The record that the replay has yet to reach.
     expected: Bytes,
-    /// Whether reproducing that record is evidence for other replicas. Rule H16.
-    vouches: bool,
     /// Whether an earlier incarnation has left a record.
     pub(super) is_found: bool,
     accepts_change: bool,
@@ -47,7 +44,6 @@ impl Records {
             recorder,
             initial: None,
             expected: Bytes::new(),
-            vouches: false,
             is_found: false,
             accepts_change,
             pauses_long: false,
@@ -63,7 +59,8 @@ impl<M: StateMachine> Applier<M> {
         let is_initial = self.applied == Slot::ZERO;
         let load = move || {
             let initial = is_initial.then(|| recorder.state().image().ok()).flatten();
-            Ok((initial.filter(|image| image.len() <= INITIAL_BYTES_MAX), recorder.load()?))
+            let initial = initial.filter(|image| image.len() <= INITIAL_BYTES_MAX);
+            Ok((initial, recorder.load()?))
         };
         let (initial, record) = match on_thread(load).await {
             Ok(loaded) => loaded,
@@ -71,19 +68,10 @@ impl<M: StateMachine> Applier<M> {
         };
 
         auditee.records.initial = initial.map(Bytes::from);
-        let Some(Stored { slot, was_confirmed, is_of_other_program, record }) = record else {
-            return;
-        };
-        auditee.standing.change(|record| record.is_upgraded = is_of_other_program);
-        auditee.records.is_found = true;
-        if slot > self.applied.max(self.included) {
-            auditee.records.vouches = was_confirmed;
+        auditee.records.is_found = record.is_some();
+        if let Some(Stored { slot, record, .. }) = record.filter(|stored| stored.is_replayed) {
             auditee.records.expected = record;
-            auditee.standing.set_replay(Replay::Pending(slot));
             self.recorded_slot = slot;
-        } else if auditee.standing.subject == Subject::Tables && was_confirmed {
-            // The stored tables include the recorded ones.
-            auditee.standing.set_replay(Replay::Unchanged(slot));
         }
     }
 
@@ -96,9 +84,9 @@ impl<M: StateMachine> Applier<M> {
         let record = core::mem::take(&mut records.expected);
         let compared = self.inbox.drive(on_thread(move || state.changed_field(&record))).await;
 
+        let conclude = |replayed| auditee.audit.change(|standing| standing.on_replayed(replayed));
         match compared.expect("the thread catches the state's panics") {
-            Ok(None) if records.vouches => auditee.standing.set_replay(Replay::Unchanged(slot)),
-            Ok(None) => auditee.standing.set_replay(Replay::Unchecked),
+            Ok(None) => conclude(Replayed::Same),
             Ok(Some(field)) if records.accepts_change => {
                 tracing::warn!(
                     slot = slot.number(),
@@ -106,15 +94,18 @@ impl<M: StateMachine> Applier<M> {
                     "accepted a replay that changed the state"
                 );
                 records.recorder.discard();
-                auditee.standing.set_replay(Replay::Unchanged(slot));
+                conclude(Replayed::Accepted);
             }
             Ok(Some(field)) => {
-                auditee.standing.set_replay(Replay::Changed { slot, field });
+                conclude(Replayed::Changed(field));
+                if let Some(problem) = auditee.audit.problem() {
+                    tracing::error!("{problem}");
+                }
                 self.inbox.shared.meters.states_diverged.add(1);
                 self.dedup.forget_replies();
             }
             Err(error) => {
-                auditee.standing.set_replay(Replay::Unchecked);
+                conclude(Replayed::NotComparable);
                 self.report_unchecked(&error);
             }
         }
@@ -128,17 +119,16 @@ impl<M: StateMachine> Applier<M> {
         self.inbox.shared.problems.report(Problem::warning(NOT_CHECKED, cause, remedy));
     }
 
-    /// Ends the check if a peer's snapshot has replaced the replayed slots.
+    /// Frees the record if a peer's snapshot has replaced the replayed slots.
     pub(super) fn forget_replay(&mut self) {
         if let Some(auditee) = &mut self.auditee
             && self.applied >= self.recorded_slot
         {
             auditee.records.expected = Bytes::new();
-            auditee.standing.set_replay(Replay::Unchecked);
         }
     }
 
-    /// Records the state. Commands wait while it is serialized, unless it has a fork.
+    /// Records the state and its past. Commands wait while it is serialized, unless it has a fork.
     pub(super) async fn record_state(&mut self, is_idle: bool) {
         let Some(auditee) = &mut self.auditee else { return };
         let records = &mut auditee.records;
@@ -151,9 +141,12 @@ impl<M: StateMachine> Applier<M> {
             return self.notify_driver(AuditEvent::Recorded { pause: Duration::ZERO });
         }
 
-        let capturing = if let Some(fork) = recorder.state().fork() {
+        let past = recorder.new_past();
+        let capturing = if !recorder.has_new_state() {
+            None
+        } else if let Some(fork) = recorder.state().fork() {
             auditee.pauses.clear();
-            on_thread(move || fork.capture()).boxed()
+            Some(on_thread(move || fork.capture()).boxed())
         } else {
             let state = recorder.state();
             let capture = self.inbox.drive(on_thread(move || state.capture())).await;
@@ -162,14 +155,15 @@ impl<M: StateMachine> Applier<M> {
             if let Ok(capture) = &capture {
                 auditee.pauses.on_serialized(capture.record.len(), capture.cost);
             }
-            ready(capture).boxed()
+            Some(ready(capture).boxed())
         };
         let pauses_long = records.pauses_long;
         self.notify_driver(AuditEvent::Captured { pauses_long });
 
         let events_tx = self.events_tx.clone();
         tokio::spawn(async move {
-            let pause = recorder.store_routinely(capturing.await).await;
+            let capture = OptionFuture::from(capturing).await;
+            let pause = recorder.store_routinely(capture, past).await;
             // The driver may have stopped already.
             let _ = events_tx.send(WorkerEvent::Audit(Box::new(AuditEvent::Recorded { pause })));
         });

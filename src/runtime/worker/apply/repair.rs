@@ -62,7 +62,7 @@ impl<M: StateMachine> Applier<M> {
             "rebuilt the state from a snapshot of {source}"
         );
         self.inbox.shared.meters.states_repaired.add(1);
-        self.resume_serving().await;
+        self.note_repaired().await;
         Ok(())
     }
 

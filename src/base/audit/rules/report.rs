@@ -5,6 +5,8 @@ use core::hash::Hasher as _;
 use paxos_core::trace::Digest;
 use serde::{Deserialize, Serialize};
 
+use super::{Past, Subject, Version};
+
 /// The most fields in a fingerprint.
 pub(crate) const FIELDS_MAX: usize = 256;
 /// The largest encoded frame that is read.
@@ -106,7 +108,7 @@ impl Fingerprint {
 }
 
 /// Whether a state is known to include everything that its commands said.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub(crate) enum Provenance {
     #[default]
     Complete,
@@ -124,33 +126,40 @@ pub(crate) struct Report {
     pub(crate) provenance: Provenance,
     /// Whether the replica has lost an earlier verdict and does not serve.
     pub(crate) is_diverged: bool,
-    /// Whether a majority has agreed with this incarnation.
+    /// Whether a majority has kept the state since it was started or copied.
     pub(crate) was_confirmed: bool,
     /// The slot of the snapshot that the state was last restored from.
     pub(crate) restored: u64,
     /// The slot from which the replica has run beside a release without audits.
     pub(crate) mixed_since: Option<u64>,
-    /// Sent beside the report. `None` from a release that has none.
+    /// This and the fields below are sent beside the report. `None` from a release that has none.
     #[serde(skip)]
     pub(crate) evidence: Option<Evidence>,
-    /// For tables, the slot up to which this is known to be a state that a majority has kept.
-    /// It is sent beside the report too.
+    /// `None` if the replica does not know it.
     #[serde(skip)]
-    pub(crate) served_through: u64,
+    pub(crate) past: Option<Past>,
+    /// Whether the replica is suspended, and another had a confirmation that it lacks.
+    #[serde(skip)]
+    pub(crate) is_outranked: bool,
 }
 
 impl Report {
-    /// The value of `served_through` for a state that a majority has kept, and that is being served.
-    pub(crate) const SERVING: u64 = u64::MAX;
+    /// The `served_through` of a state that a majority has kept since it was started.
+    const SERVING: u64 = u64::MAX;
 
-    /// Returns whether this is a report of tables that may be waiting for a verdict to keep them.
-    pub(crate) fn is_unverified(&self) -> bool {
-        self.served_through != Self::SERVING
+    /// Returns the last slot at which a majority may have confirmed the state, or zero. It takes the
+    /// place of a past that is unknown.
+    pub(crate) fn served_through(&self) -> u64 {
+        let Evidence { unchanged_at, changed_at, is_suspended, .. } =
+            self.evidence.unwrap_or_default();
+        let is_in_use = (!self.is_diverged || is_suspended) && changed_at.is_none();
+        let served = if self.was_confirmed { Self::SERVING } else { unchanged_at };
+        self.past.as_ref().map_or(0, Past::latest).max(if is_in_use { served } else { 0 })
     }
 
-    /// Returns whether the state rests on more than this incarnation's replay of the whole log.
-    pub(crate) fn has_past(&self) -> bool {
-        self.served_through > 0 || self.restored > 0
+    /// Returns whether the state rests only on this incarnation's replay of the whole log.
+    pub(crate) fn is_fresh_replay(&self) -> bool {
+        self.served_through() == 0 && self.restored == 0
     }
 }
 
@@ -186,6 +195,12 @@ pub(crate) enum AuditFrame {
     ReportOfTables(Box<Report>, Box<Evidence>, u64),
     /// The receiver's tables may serve.
     Verified,
+    /// With the report's `past` and `is_outranked`.
+    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, bool),
+    /// Like `Confirmed`, with the receiver's new past.
+    ConfirmedWithPast(Past),
+    /// The past that the receiver has once this check has repaired it.
+    PastOfSource(Past),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -196,6 +211,46 @@ pub(crate) enum TurnFrame {
 }
 
 impl AuditFrame {
+    /// Returns the frame with as much of a report as the leader's release can read.
+    pub(super) fn of_report(mut report: Box<Report>, subject: Subject, version: Version) -> Self {
+        let evidence = Box::new(report.evidence.unwrap_or_default());
+        let past = report.past.take();
+        let is_outranked = report.is_outranked;
+        let served_through = report.served_through();
+        match (version, subject) {
+            (Version::Pasts, _) => Self::ReportWithPast(report, evidence, past, is_outranked),
+            (Version::Evidence, Subject::Tables) => {
+                Self::ReportOfTables(report, evidence, served_through)
+            }
+            (Version::Evidence, Subject::App) => Self::ReportWithEvidence(report, evidence),
+            (Version::Reports | Version::Unaudited, _) => Self::Report(report),
+        }
+    }
+
+    pub(super) fn into_report(self) -> Option<Report> {
+        match self {
+            Self::Report(report) => Some(*report),
+            Self::ReportWithEvidence(report, evidence) => {
+                Some(Report { evidence: Some(*evidence), ..*report })
+            }
+            Self::ReportOfTables(report, evidence, served_through) => {
+                // Release 0.1.5 says that all suspended tables serve.
+                let is_credible = report.was_confirmed || !evidence.is_suspended;
+                let was_confirmed = served_through == Report::SERVING && is_credible;
+                Some(Report { evidence: Some(*evidence), was_confirmed, ..*report })
+            }
+            Self::ReportWithPast(report, evidence, past, is_outranked) => {
+                Some(Report { evidence: Some(*evidence), past, is_outranked, ..*report })
+            }
+            Self::Confirmed
+            | Self::ConfirmedWithPast(_)
+            | Self::PastOfSource(_)
+            | Self::Turn(_)
+            | Self::Recheck
+            | Self::Verified => None,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).expect("the frame holds only numbers and lists")
     }
@@ -207,20 +262,16 @@ impl AuditFrame {
         }
 
         let frame: Self = postcard::from_bytes(bytes).ok()?;
-        let fields = match &frame {
-            Self::Report(report)
-            | Self::ReportWithEvidence(report, _)
-            | Self::ReportOfTables(report, ..) => {
-                report.fingerprint.as_ref().map(|print| print.fields.len())
-            }
-            Self::Confirmed | Self::Turn(_) | Self::Recheck | Self::Verified => None,
-        };
+        let fields =
+            frame.clone().into_report().and_then(|own| Some(own.fingerprint?.fields.len()));
         (fields <= Some(FIELDS_MAX) && frame.encode() == bytes).then_some(frame)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use paxos_core::ids::{ReplicaId, Slot};
+
     use super::*;
 
     fn frame(number: u64, count: usize) -> AuditFrame {
@@ -235,8 +286,7 @@ mod tests {
             was_confirmed: false,
             restored: 9,
             mixed_since: Some(4),
-            evidence: None,
-            served_through: 0,
+            ..Report::default()
         }))
     }
 
@@ -261,7 +311,21 @@ mod tests {
         assert_eq!(bytes, [5, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 9]);
         assert_eq!(AuditFrame::Verified.encode(), [6]);
 
-        let largest = frame(u64::MAX, FIELDS_MAX);
+        let mut past = Past::default();
+        past.add(ReplicaId::new(2), Slot::new(9));
+        let with_past = |report, past| {
+            AuditFrame::ReportWithPast(Box::new(report), Box::new(evidence), Some(past), true)
+        };
+        let bytes = with_past(Report::default(), past.clone()).encode();
+        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1]);
+        assert_eq!(AuditFrame::ConfirmedWithPast(past.clone()).encode(), [8, 1, 2, 9]);
+        assert_eq!(AuditFrame::PastOfSource(past.clone()).encode(), [9, 1, 2, 9]);
+
+        for id in 60_000..61_000 {
+            past.add(ReplicaId::new(id), Slot::new(u64::MAX));
+        }
+        let report = frame(u64::MAX, FIELDS_MAX).into_report().expect("it holds a report");
+        let largest = with_past(report, past);
         assert_eq!(AuditFrame::decode(&largest.encode()), Some(largest));
         assert_eq!(AuditFrame::decode(&frame(7, FIELDS_MAX + 1).encode()), None);
     }

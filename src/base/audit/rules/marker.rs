@@ -17,7 +17,7 @@ const NO_FIELD: u16 = u16::MAX;
 const TABLES: u16 = 1 << 8;
 
 /// What a replica does at a marker's slot. A `field` is an index into the replica's report.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Action {
     /// Report the state.
     Check(Depth),
@@ -31,8 +31,9 @@ pub(crate) enum Action {
     Snapshot,
     /// Stop serving.
     Withdraw { field: Option<u16> },
-    /// Stop serving until there is evidence for one of the states that differ.
-    Suspend { field: Option<u16> },
+    /// Stop serving until there is evidence for one of the states that differ. A state is outranked
+    /// if another has a confirmation that it lacks.
+    Suspend { field: Option<u16>, is_outranked: bool },
     /// Stop serving: a replay has changed the state, and no voter has the earlier one.
     Refuse,
     /// Stop serving, and replace the state with a snapshot of `source`.
@@ -44,7 +45,7 @@ impl Action {
     pub(crate) fn without_evidence(self) -> Self {
         match self {
             Self::Check(Depth::Replay) => Self::Check(Depth::Thorough),
-            Self::Suspend { field } => Self::Withdraw { field },
+            Self::Suspend { field, .. } => Self::Withdraw { field },
             Self::Refuse => Self::Withdraw { field: None },
             Self::Check(_)
             | Self::Keep
@@ -61,7 +62,7 @@ impl Action {
     }
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Marker {
     pub(crate) subject: Subject,
     /// The client id of the incarnation that it addresses.
@@ -83,7 +84,7 @@ impl Marker {
             Action::Repair { field, source } => (7, field, source.number()),
             Action::KeepAsUnanimous => (8, None, 0),
             Action::Check(Depth::Replay) => (9, None, 0),
-            Action::Suspend { field } => (10, field, 0),
+            Action::Suspend { field, is_outranked } => (10, field, u16::from(is_outranked)),
             Action::Refuse => (11, None, 0),
         };
         let code = if self.subject == Subject::Tables { code | TABLES } else { code };
@@ -123,7 +124,7 @@ impl Marker {
             7 => Action::Repair { field, source: ReplicaId::new(source) },
             8 => Action::KeepAsUnanimous,
             9 => Action::Check(Depth::Replay),
-            10 => Action::Suspend { field },
+            10 => Action::Suspend { field, is_outranked: source == 1 },
             11 => Action::Refuse,
             _ => return None,
         };
@@ -148,7 +149,8 @@ mod tests {
             (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
             (Action::KeepAsUnanimous, 0xffff_0008_ffff_0000),
             (Action::Check(Depth::Replay), 0xffff_0009_ffff_0000),
-            (Action::Suspend { field: Some(2) }, 0xffff_000a_0002_0000),
+            (Action::Suspend { field: Some(2), is_outranked: false }, 0xffff_000a_0002_0000),
+            (Action::Suspend { field: Some(2), is_outranked: true }, 0xffff_000a_0002_0001),
             (Action::Refuse, 0xffff_000b_ffff_0000),
         ];
 

@@ -3,24 +3,32 @@
 //! # Invariants
 //!
 //! - No two kept states differ.
-//! - If a replica that serves has reported, a replica that serves is kept, unless the states are
-//!   disputed or a replay has changed the state.
+//! - A state loses only to states that include its past, unless an operator has decided.
+//! - A verdict that keeps no state names a remedy on each replica, or a replay has changed.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use paxos_core::ids::ReplicaId;
 
-use super::{Action, Evidence, Fingerprint, Impasse, Provenance, Report};
+use super::{Action, Evidence, Fingerprint, Past, Provenance, Report, Subject};
+
+/// Why a verdict keeps no state.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Impasse {
+    Dispute,
+    ChangedReplay,
+}
 
 /// The members that could report.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Electorate {
+    pub(crate) subject: Subject,
     pub(crate) members: usize,
     /// The voters without a report.
     pub(crate) absent: usize,
     pub(crate) leader: ReplicaId,
-    /// Whether a state is chosen even though an absent voter could decide.
+    /// Whether a state is chosen where the verdict would be a dispute.
     pub(crate) may_guess: bool,
 }
 
@@ -32,6 +40,7 @@ pub(crate) struct Loser {
     pub(crate) field: Option<u16>,
     /// A kept replica whose state may replace its own.
     pub(crate) source: Option<ReplicaId>,
+    pub(crate) is_outranked: bool,
 }
 
 #[derive(Debug, Eq, PartialEq)]
@@ -46,14 +55,15 @@ pub(crate) struct Verdict {
 }
 
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct Candidate<'a> {
     id: ReplicaId,
     report: &'a Report,
     state: &'a Fingerprint,
     /// The number of reports that do not differ from this one.
     support: usize,
-    /// The highest `served_through` of those reports. Rule H19.
-    served_through: u64,
+    /// Whether a state that differs has a confirmation that this one lacks.
+    is_outranked: bool,
     is_lossy: bool,
     evidence: Evidence,
     /// Whether it has lost an earlier verdict.
@@ -73,7 +83,7 @@ fn may_have_unmarked_loss(report: &Report, other: &Report) -> bool {
 }
 
 /// Returns the replicas that reported a state, the most trustworthy first. Rule H11.
-fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candidate<'_>> {
+fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Candidate<'_>> {
     let states = || {
         reports.iter().filter_map(|(id, report)| Some((*id, report, report.fingerprint.as_ref()?)))
     };
@@ -100,7 +110,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
             report,
             state,
             support: agreeing().count(),
-            served_through: agreeing().map(|(_, other, _)| other.served_through).max().unwrap_or(0),
+            is_outranked: false,
             is_lossy,
             evidence,
             has_lost: report.is_diverged && !is_suspended,
@@ -108,15 +118,44 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
         });
     }
     mark_unchecked_replays(&mut candidates);
+    mark_outranked(&mut candidates);
 
     candidates.sort_by_key(|candidate| {
-        let Candidate { id, report, is_lossy, has_lost, is_changed, .. } = *candidate;
-        let weight = Reverse((candidate.served_through, candidate.support));
+        let Candidate { id, report, is_lossy, has_lost, is_changed, is_outranked, .. } = *candidate;
+        let weight = (candidate.yields(electorate), Reverse(candidate.support), is_outranked);
         let may_be_lossy = report.provenance != Provenance::Complete;
-        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
+        let follows = id != electorate.leader;
+        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, follows);
         (is_changed, has_lost, is_lossy, weight, report.is_diverged, tie_break)
     });
     candidates
+}
+
+/// Marks the states that do not include the past of each state that differs. Rule H19.
+fn mark_outranked(candidates: &mut [Candidate<'_>]) {
+    let all = candidates.to_vec();
+    for candidate in candidates {
+        // The past of a changed replay is that of its record, which a repair would replace.
+        let is_rival = |other: &&Candidate<'_>| {
+            other.evidence.changed_at.is_some() || candidate.state.differs_from(other.state)
+        };
+        let (rivals, allies): (Vec<&Candidate<'_>>, Vec<_>) = all.iter().partition(is_rival);
+        if rivals.is_empty() {
+            continue;
+        }
+
+        let past = Past::union(allies.iter().filter_map(|ally| ally.report.past.as_ref()));
+        let is_included = |rival: &Report| {
+            let has_served_as_long = |ally: &Report| {
+                (ally.past.is_none() || rival.past.is_none())
+                    && ally.served_through() >= rival.served_through()
+            };
+            rival.past.as_ref().is_some_and(|theirs| past.includes(theirs))
+                || allies.iter().any(|ally| has_served_as_long(ally.report))
+        };
+        let mut protected = rivals.iter().filter(|rival| candidate.is_lossy || !rival.is_lossy);
+        candidate.is_outranked = protected.any(|rival| !is_included(rival.report));
+    }
 }
 
 /// Marks the states that may have come from the same change as a changed replay. Rule H16.
@@ -129,17 +168,18 @@ fn mark_unchecked_replays(candidates: &mut [Candidate<'_>]) {
 }
 
 /// Returns the candidates between which the absent voters could decide, if there are any.
-fn contenders<'a>(ranked: &[Candidate<'a>], absent: usize) -> Vec<Candidate<'a>> {
+fn contenders<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec<Candidate<'a>> {
     let Some(best) = ranked.first().filter(|best| !best.is_changed) else { return Vec::new() };
     // Removing the absent voters of a dispute is no evidence, so a tie remains one.
-    let absent = absent.max(usize::from(ranked.iter().all(|one| one.evidence.is_suspended)));
-    // An absent voter may show that the difference is older than both slots.
-    let has_past = |other: &Candidate<'_>| {
-        other.served_through >= best.served_through || absent > 0 && other.report.has_past()
+    let is_dispute = ranked.iter().all(|one| one.evidence.is_suspended);
+    let absent = electorate.absent.max(usize::from(is_dispute));
+    // An absent voter may show that the best state went wrong after its confirmation.
+    let has_claim = |other: &Candidate<'_>| {
+        !other.yields(electorate) || electorate.absent > 0 && !other.report.is_fresh_replay()
     };
     let could_win = |other: &Candidate<'_>| {
         (other.has_lost, other.is_lossy) == (best.has_lost, best.is_lossy)
-            && has_past(other)
+            && has_claim(other)
             && (!other.is_changed || other.evidence.is_suspended)
             && other.support + absent > best.support
     };
@@ -152,12 +192,8 @@ fn are_alike(candidates: &[Candidate<'_>]) -> bool {
     candidates.iter().all(|one| !candidates.iter().any(|other| one.state.differs_from(other.state)))
 }
 
-/// Returns the contender that an operator has chosen, or whose state alone a replay gave. Rule H17.
+/// Returns the contender whose state alone a replay gave. Rule H17.
 fn proven(contenders: &[Candidate<'_>]) -> Option<ReplicaId> {
-    if let Some(chosen) = contenders.iter().find(|one| one.evidence.is_chosen) {
-        return Some(chosen.id);
-    }
-
     let replays = || contenders.iter().filter(|one| one.evidence.replayed.is_some());
     // Each of two programs may reproduce its own state.
     let covers_programs = contenders
@@ -172,86 +208,101 @@ fn proven(contenders: &[Candidate<'_>]) -> Option<ReplicaId> {
     (covers_programs && are_alike(&reproduced)).then_some(winner.id)
 }
 
+/// Returns the states that the reports alone let a verdict keep. Rules H17 and H19.
+fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec<Candidate<'a>> {
+    let contenders = contenders(ranked, electorate);
+    let winner = proven(&contenders);
+    let first = ranked.iter().find(|one| match winner {
+        Some(winner) => one.id == winner,
+        None => one.may_be_kept_first(ranked.len(), electorate.members),
+    });
+    let kept = first.map(|first| kept_beside(first, ranked)).unwrap_or_default();
+
+    // An absent voter may hold the state that was preferred to this one.
+    let was_passed_over = |one: &Candidate<'_>| one.has_lost || one.report.is_outranked;
+    let is_in_doubt = electorate.absent > 0
+        && kept.iter().any(was_passed_over)
+        && kept.iter().all(|one| was_passed_over(one) || one.report.served_through() == 0);
+    let is_disputed = !contenders.is_empty() && winner.is_none()
+        || kept.iter().any(|one| one.is_outranked)
+        || is_in_doubt;
+    if is_disputed && !electorate.may_guess { Vec::new() } else { kept }
+}
+
+/// Returns `first`, and each state that does not differ from one that was kept before it.
+fn kept_beside<'a>(first: &Candidate<'a>, ranked: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
+    let mut kept = vec![*first];
+    for candidate in ranked.iter().filter(|one| one.id != first.id && !one.is_changed) {
+        // Another release may agree only because it cannot compare the field that differs.
+        let may_serve = !candidate.report.is_diverged
+            || kept.iter().any(|other| other.state.has_fields_of(candidate.state));
+        if may_serve && !kept.iter().any(|other| other.state.differs_from(candidate.state)) {
+            kept.push(*candidate);
+        }
+    }
+    kept
+}
+
 impl Verdict {
     pub(crate) fn of(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Self {
-        let mut candidates = rank(reports, electorate.leader);
-        let contenders = contenders(&candidates, electorate.absent);
-        let winner = proven(&contenders);
-        if let Some(winner) = winner {
-            candidates.sort_by_key(|candidate| candidate.id != winner);
-        } else if !contenders.is_empty() && !electorate.may_guess {
-            // A replica that has lost to a contender is no party to the dispute.
-            candidates.retain(|candidate| !candidate.has_lost || contenders[0].has_lost);
-            return Self::undecided(&candidates);
+        let ranked = rank(reports, electorate);
+        let mut kept = kept_on_evidence(&ranked, electorate);
+        if kept.is_empty()
+            && let Some(chosen) = ranked.iter().find(|one| one.is_chosen())
+        {
+            kept = kept_beside(chosen, &ranked);
         }
-        Self::in_order(&candidates, winner, electorate)
+        if kept.is_empty() {
+            return Self::undecided(&ranked, electorate);
+        }
+
+        let has_majority = kept.len() * 2 > electorate.members;
+        let losers = ranked.iter().filter(|one| kept.iter().all(|other| other.id != one.id));
+        Self {
+            kept: kept.iter().map(|one| (one.id, one.change(&kept, electorate.members))).collect(),
+            losers: losers.map(|loser| loser.lose(&kept, has_majority)).collect(),
+            has_majority,
+            impasse: None,
+        }
     }
 
     /// Keeps no state, and replaces none.
-    fn undecided(candidates: &[Candidate<'_>]) -> Self {
-        let wait = |one: &Candidate<'_>| Loser { source: None, ..one.lose(candidates, false) };
-        let losers = candidates.iter().map(wait).collect();
-        Self { kept: Vec::new(), losers, has_majority: false, impasse: Some(Impasse::Dispute) }
-    }
+    fn undecided(ranked: &[Candidate<'_>], electorate: Electorate) -> Self {
+        let impasse = if ranked.iter().any(|one| !one.is_changed) {
+            Some(Impasse::Dispute)
+        } else {
+            (electorate.absent == 0).then_some(Impasse::ChangedReplay)
+        };
 
-    /// Keeps each state that may serve, and does not differ from one that was kept before it.
-    fn in_order(
-        candidates: &[Candidate<'_>],
-        winner: Option<ReplicaId>,
-        electorate: Electorate,
-    ) -> Self {
-        let members = electorate.members;
-        let mut kept: Vec<Candidate<'_>> = Vec::new();
-        let mut losers = Vec::new();
-        for candidate in candidates {
-            let may_serve = if candidate.is_changed {
-                false
-            } else if !candidate.report.is_diverged
-                || winner == Some(candidate.id) && !candidate.has_lost
-            {
-                true
-            } else if !kept.is_empty() {
-                // Another release may agree only because it cannot compare the field that differs.
-                kept.iter().any(|other| other.state.has_fields_of(candidate.state))
-            } else if candidate.is_lossy {
-                // An absent member may hold the value that this one dropped.
-                candidates.len() >= members
-            } else {
-                candidates.len() * 2 > members
-            };
-
-            if may_serve && !kept.iter().any(|other| other.state.differs_from(candidate.state)) {
-                kept.push(*candidate);
-            } else {
-                losers.push(candidate);
-            }
-        }
-
-        let is_refused = electorate.absent == 0
-            && !candidates.is_empty()
-            && candidates.iter().all(|candidate| candidate.is_changed);
-        if kept.is_empty() && !is_refused {
-            // Nothing has spoken against a suspended state.
-            losers.retain(|loser| !loser.evidence.is_suspended);
-        }
-
-        let has_majority = kept.len() * 2 > members;
-        Self {
-            kept: kept.iter().map(|one| (one.id, one.change(&kept, members))).collect(),
-            losers: losers.iter().map(|loser| loser.lose(&kept, has_majority)).collect(),
-            has_majority,
-            impasse: is_refused.then_some(Impasse::ChangedReplay),
-        }
+        // Nothing has spoken against a suspended state.
+        let waiting = ranked.iter().filter(|one| impasse.is_some() || !one.evidence.is_suspended);
+        let losers = waiting.map(|one| Loser { source: None, ..one.lose(ranked, false) });
+        Self { kept: Vec::new(), losers: losers.collect(), has_majority: false, impasse }
     }
 }
 
 impl Candidate<'_> {
+    fn is_chosen(&self) -> bool {
+        self.evidence.is_chosen && self.evidence.changed_at.is_none()
+    }
+
+    /// Returns whether the state gives way to one that includes its past, whatever their numbers. An
+    /// app's state does not, because the other one may have been changed in memory since.
+    fn yields(&self, electorate: Electorate) -> bool {
+        self.is_outranked && electorate.subject == Subject::Tables
+    }
+
+    /// Returns whether the state may be kept without agreeing with another kept one.
+    fn may_be_kept_first(&self, reports: usize, members: usize) -> bool {
+        // An absent member may hold the value that a lossy state has dropped.
+        let reports_min = if self.is_lossy { members } else { members / 2 + 1 };
+        !self.is_changed && (!self.report.is_diverged || reports >= reports_min)
+    }
+
     /// Returns whether this state's past is independent of the replay that changed `other`.
     fn vouches_against(&self, other: &Self) -> bool {
         let Some(slot) = other.evidence.changed_at else { return true };
-        let is_independent = self.report.was_confirmed
-            || self.report.restored.max(self.evidence.unchanged_at) >= slot
-            || self.report.served_through >= slot
+        let is_independent = self.report.restored.max(self.report.served_through()) >= slot
             || self.state.program != other.state.program && !self.evidence.is_upgraded;
         is_independent && !self.has_lost && !self.is_changed
     }
@@ -285,6 +336,7 @@ impl Candidate<'_> {
             id: self.id,
             field: field.map(|index| index as u16),
             source: source.filter(|_| !will_stop).map(|source| source.id),
+            is_outranked: self.is_outranked,
         }
     }
 }

@@ -1,5 +1,7 @@
+use paxos_core::ids::Slot;
+
+use super::super::FieldDigest;
 use super::*;
-use crate::base::audit::FieldDigest;
 
 /// The report of a release with one field per value.
 fn state(values: &[u64]) -> Report {
@@ -30,7 +32,13 @@ fn judge(reports: &[Report]) -> Verdict {
     let reports = (1..).map(ReplicaId::new).zip(reports.iter().cloned()).collect();
     Verdict::of(
         &reports,
-        Electorate { members: 3, absent, leader: ReplicaId::new(1), may_guess: true },
+        Electorate {
+            subject: Subject::App,
+            members: 3,
+            absent,
+            leader: ReplicaId::new(1),
+            may_guess: true,
+        },
     )
 }
 
@@ -105,8 +113,13 @@ fn with(evidence: Evidence, report: Report) -> Report {
 
 /// Returns the kept replicas of a verdict that may not guess.
 fn kept(members: usize, reports: &[Report]) -> Vec<u16> {
+    kept_of(Subject::App, members, reports)
+}
+
+fn kept_of(subject: Subject, members: usize, reports: &[Report]) -> Vec<u16> {
     let absent = members - reports.len();
-    let electorate = Electorate { members, absent, leader: ReplicaId::new(1), may_guess: false };
+    let electorate =
+        Electorate { subject, members, absent, leader: ReplicaId::new(1), may_guess: false };
     let reports = (1..).map(ReplicaId::new).zip(reports.iter().cloned()).collect();
     Verdict::of(&reports, electorate).kept.iter().map(|(id, _)| id.number()).collect()
 }
@@ -161,8 +174,11 @@ fn h17_repair_needs_evidence_while_an_absent_voter_could_decide() {
 
 #[test]
 fn h19_tables_that_served_longer_win_against_any_number_of_replays() {
-    let served = |served_through, value| Report { served_through, ..state(&[value]) };
-    let serving = |value| served(Report::SERVING, value);
+    let kept = |members, reports: &[Report]| kept_of(Subject::Tables, members, reports);
+    let served = |unchanged_at, value| {
+        with(Evidence { unchanged_at, ..Evidence::default() }, state(&[value]))
+    };
+    let serving = |value| Report { was_confirmed: true, ..state(&[value]) };
 
     assert_eq!(kept(3, &[served(0, 200), served(0, 200), serving(100)]), [3]);
     assert_eq!(kept(3, &[served(8, 200), served(8, 200), served(9, 100)]), [3]);
@@ -171,4 +187,56 @@ fn h19_tables_that_served_longer_win_against_any_number_of_replays() {
     // An absent voter could decide only between states that both have a past.
     assert_eq!(kept(3, &[served(0, 200), serving(100)]), [2]);
     assert!(kept(3, &[served(8, 200), serving(100)]).is_empty());
+}
+
+/// The report of a state that descends from these confirmations of replicas 1, 2, ...
+fn confirmed(slots: &[u64], value: u64) -> Report {
+    let mut past = Past::default();
+    for (id, slot) in (1..).zip(slots) {
+        past.add(ReplicaId::new(id), Slot::new(*slot));
+    }
+    with(Evidence::default(), Report { past: Some(past), ..state(&[value]) })
+}
+
+/// **H19** A verdict keeps a state only if it includes the past of each state that differs, unless
+/// an operator has chosen it, or only the other state is lossy.
+#[test]
+fn h19_majority_wins_only_if_it_includes_the_past_of_the_minority() {
+    for subject in [Subject::App, Subject::Tables] {
+        let kept = |slots| {
+            let reports = [confirmed(&[5, 1], 100), confirmed(slots, 200), state(&[200])];
+            kept_of(subject, 3, &reports)
+        };
+
+        assert_eq!(kept(&[5, 9]), [2, 3]);
+        assert!(kept(&[1, 9]).is_empty());
+        assert_eq!(kept(&[1, 1]), if subject == Subject::Tables { vec![1] } else { vec![] });
+    }
+}
+
+#[test]
+fn outranked_state_and_a_joiner_wait_for_the_absent_voter() {
+    let suspended = Evidence { is_suspended: true, ..Evidence::default() };
+    let outranked = Report { is_outranked: true, ..with(suspended, confirmed(&[1], 200)) };
+
+    assert!(kept(3, &[outranked.clone(), state(&[200])]).is_empty());
+    assert_eq!(kept(3, &[outranked.clone(), confirmed(&[1, 5], 200)]), [2, 1]);
+    assert_eq!(kept(2, &[outranked, state(&[200])]), [2, 1]);
+}
+
+#[test]
+fn choice_holds_however_few_report_but_not_against_a_majority_that_serves() {
+    let chosen = Evidence { is_suspended: true, is_chosen: true, ..Evidence::default() };
+    assert_eq!(kept(5, &[with(chosen, lossy(&[1]))]), [1]);
+    assert_eq!(kept(3, &[with(chosen, state(&[1])), state(&[2]), state(&[2])]), [2, 3]);
+}
+
+#[test]
+fn changed_replay_is_not_repaired_from_a_replica_that_missed_its_confirmation() {
+    let changed =
+        with(Evidence { changed_at: Some(4), ..Evidence::default() }, confirmed(&[5], 200));
+    let serving = |slot| Report { was_confirmed: true, ..confirmed(&[slot], 200) };
+
+    assert!(kept(3, &[changed.clone(), serving(1)]).is_empty());
+    assert_eq!(kept(3, &[changed, serving(5)]), [2]);
 }

@@ -1,0 +1,483 @@
+//! The leader's part: schedules checks, collects the reports and proposes the verdicts.
+//!
+//! # Invariants
+//!
+//! - A leader runs one check at a time.
+//! - A group whose reachable replicas were compared after its last command has no audit timer.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+
+use super::verdict::{Electorate, Impasse, Loser, Verdict};
+use super::{
+    Action, AuditFrame, Budget, Depth, Group, Inspected, LONG_PAUSE, Output, Past, Report, Subject,
+    Version,
+};
+
+/// The time from a command to the check that covers it, if the budget allows.
+const CHECK_DELAY: Duration = Duration::from_millis(750);
+/// Checks take one part in this many of one core's time.
+const CPU_SHARE: u32 = 50;
+/// The time over which unused CPU budget accumulates.
+const CPU_BURST: Duration = Duration::from_secs(10);
+/// The CPU time that is budgeted for a check's slot, frames and thread.
+const CHECK_OVERHEAD: Duration = Duration::from_micros(250);
+/// A leader orders this many repairs without delay, and then one per [`REPAIR_INTERVAL`].
+const REPAIR_BURST: u32 = 100;
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+/// How long absent members get to return before a verdict without a majority.
+const ABSENCE_GRACE: Duration = Duration::from_secs(1);
+/// A check with a replay may take this many times as long as another.
+const REPLAY_PATIENCE: u32 = 100;
+
+/// The markers that the leader puts in one slot.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    /// The slot of the check that a verdict is about, or zero for a check.
+    pub(crate) check: Slot,
+    /// The replicas that are checked or judged.
+    pub(crate) asked: BTreeMap<ReplicaId, Incarnation>,
+    pub(crate) actions: Vec<(ReplicaId, Action)>,
+    /// An action for one more slot, because a copy must be of a later slot than the tables that it
+    /// replaces. If that fails, the next check provides the slot.
+    pub(crate) repeated: Option<(ReplicaId, Action)>,
+    is_partial: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Auditor {
+    subject: Subject,
+    may_guess: bool,
+    cpu: Budget,
+    repairs: Budget,
+    /// The CPU time of this replica's last quick and thorough checks.
+    quick_cost: Duration,
+    thorough_cost: Duration,
+    /// Whether the last quick check paused this replica for more than [`LONG_PAUSE`].
+    pauses_long: bool,
+    /// The CPU time that was taken from the budget for the next check when it was scheduled.
+    reserved: Duration,
+    step: Step,
+    /// Slots up to this one need no further check.
+    covered: Slot,
+    /// The replicas that the last check asked.
+    asked: BTreeMap<ReplicaId, Incarnation>,
+    /// The incarnation of each peer that any check asked last.
+    seen: BTreeMap<ReplicaId, Incarnation>,
+    /// Since when checks have lacked the report of a member.
+    incomplete_since: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Scheduled(Depth, Time),
+    Collecting(Check),
+    /// The verdict on the check in this slot is waiting to be proposed. A check of this depth
+    /// follows it at once.
+    Deciding(Slot, Vec<(ReplicaId, Action)>, Option<Depth>),
+}
+
+#[derive(Debug)]
+struct Check {
+    slot: Slot,
+    depth: Depth,
+    began: Time,
+    /// Whether a replica was left out on purpose.
+    is_partial: bool,
+    /// Whether the tables that agree were verified without waiting for the other reports.
+    has_verified: bool,
+    reports: BTreeMap<ReplicaId, Report>,
+}
+
+fn is_chosen(report: &Report) -> bool {
+    report.evidence.is_some_and(|evidence| evidence.is_chosen)
+}
+
+impl Check {
+    fn verdict(&self, group: &impl Group, subject: Subject, may_guess: bool) -> Verdict {
+        let is_absent = |id: &ReplicaId| !self.reports.contains_key(id) && group.is_voter(*id);
+        let absent = group.members().filter(is_absent).count();
+        let members = group.members().count();
+        let leader = group.id();
+        Verdict::of(&self.reports, Electorate { subject, members, absent, leader, may_guess })
+    }
+
+    /// Tells the kept tables that may be waiting for a comparison to serve. Rule H18.
+    fn verify(&self, verdict: &Verdict, outputs: &mut Vec<Output>) {
+        let kept = verdict.kept.iter().map(|(id, _)| *id);
+        let waiting = kept.filter(|id| !self.reports[id].was_confirmed);
+        outputs.extend(waiting.map(|id| Output::Send(id, self.slot, AuditFrame::Verified)));
+    }
+
+    /// Gives each replica the past of the state that it has after the verdict. Rule H19.
+    fn send_pasts(&self, group: &impl Group, verdict: &Verdict, outputs: &mut Vec<Output>) {
+        let knows_pasts = |id| group.version(id).is_none_or(|version| version == Version::Pasts);
+        for &Loser { id, source, .. } in &verdict.losers {
+            let source = source.map(|source| &self.reports[&source]);
+            if let Some(source) = source.filter(|own| own.served_through() > 0 && knows_pasts(id)) {
+                let frame = AuditFrame::PastOfSource(source.past.clone().unwrap_or_default());
+                outputs.push(Output::Send(id, self.slot, frame));
+            }
+        }
+        if !verdict.has_majority {
+            return;
+        }
+
+        let kept = || verdict.kept.iter().map(|(id, _)| *id);
+        let mut past = Past::union(kept().filter_map(|id| self.reports[&id].past.as_ref()));
+        // The operator has given up the pasts of all other members.
+        let overrides = kept().any(|id| is_chosen(&self.reports[&id]));
+        for id in kept().chain(group.members().filter(|_| overrides)) {
+            past.add(id, self.slot);
+        }
+        for id in kept() {
+            let frame = knows_pasts(id).then(|| AuditFrame::ConfirmedWithPast(past.clone()));
+            outputs.push(Output::Send(id, self.slot, frame.unwrap_or(AuditFrame::Confirmed)));
+        }
+    }
+}
+
+impl Auditor {
+    pub(super) fn new(subject: Subject, cpu: Budget, may_guess: bool) -> Self {
+        Self { subject, may_guess, cpu, ..Self::default() }
+    }
+
+    pub(super) fn peer_timeout(&self, group: &impl Group) -> Duration {
+        (group.timeouts().election + self.quick_cost.max(self.thorough_cost)) * 10
+    }
+
+    /// Returns the time of the next check.
+    pub(super) fn wake_at(&self, now: Time) -> Option<Time> {
+        if let Step::Scheduled(_, at) = self.step { (at > now).then_some(at) } else { None }
+    }
+
+    pub(super) fn is_busy(&self, now: Time) -> bool {
+        !matches!(self.step, Step::Idle) && self.wake_at(now.after(CHECK_DELAY)).is_none()
+    }
+
+    pub(super) fn stand_down(&mut self) {
+        self.step = Step::Idle;
+        self.covered = Slot::ZERO;
+        self.incomplete_since = None;
+    }
+
+    pub(super) fn note_cost(&mut self, inspected: &Inspected, now: Time) {
+        let Inspected { depth, cost, is_forked, .. } = *inspected;
+        if depth == Depth::Quick {
+            self.quick_cost = cost;
+            self.pauses_long = !is_forked && cost > LONG_PAUSE;
+            let reserved = core::mem::take(&mut self.reserved);
+            self.cpu.spend((cost + CHECK_OVERHEAD).saturating_sub(reserved) * CPU_SHARE, now);
+        } else {
+            self.thorough_cost = cost;
+        }
+    }
+
+    pub(super) fn on_report(
+        &mut self,
+        group: &impl Group,
+        (from, origin): (ReplicaId, Incarnation),
+        slot: Slot,
+        mut report: Report,
+    ) {
+        if let Step::Collecting(check) = &mut self.step
+            && check.slot == slot
+            && self.asked.get(&from) == Some(&origin)
+        {
+            if let Some(past) = &mut report.past {
+                past.retain(|id| group.members().any(|member| member == id));
+            }
+            check.reports.insert(from, report);
+        }
+    }
+
+    /// Checks at once for a replica that has applied `applied`, unless the check in progress will do.
+    pub(super) fn on_request(
+        &mut self,
+        group: &impl Group,
+        (from, origin): (ReplicaId, Incarnation),
+        applied: Slot,
+    ) {
+        let is_needed = match &self.step {
+            Step::Idle
+            | Step::Scheduled(Depth::Quick, _)
+            | Step::Collecting(Check { depth: Depth::Replay, .. }) => true,
+            Step::Collecting(_) if self.asked.get(&from) != Some(&origin) => true,
+            Step::Collecting(check) => match check.reports.get(&from) {
+                // An operator may have chosen the state since.
+                Some(report) => report.is_diverged && !is_chosen(report),
+                // A copy may have taken it past the check.
+                None => applied >= check.slot,
+            },
+            Step::Scheduled(..) | Step::Deciding(..) => false,
+        };
+        let can_answer = from == group.id() || group.audited_peers().any(|(peer, _)| peer == from);
+        if is_needed && can_answer {
+            self.step = Step::Scheduled(Depth::Thorough, Time::ZERO);
+        }
+    }
+
+    pub(super) fn schedule_check(&mut self, group: &impl Group, is_diverged: bool, now: Time) {
+        let has_peer_outside = |known: &BTreeMap<ReplicaId, Incarnation>| {
+            group.audited_peers().any(|(peer, incarnation)| known.get(&peer) != Some(&incarnation))
+        };
+        let committed = group.committed();
+        if matches!(self.step, Step::Idle)
+            && (committed > Slot::ZERO && group.audited_peers().next().is_some() || is_diverged)
+            && (committed > self.covered || has_peer_outside(&self.asked))
+        {
+            self.step = self.schedule(now);
+        }
+
+        // A restarted node is checked at once. A host restarts too many groups for that.
+        if let Step::Scheduled(_, at) = &mut self.step
+            && !group.is_hosted()
+            && group.incarnations().ne(self.seen.iter().map(|(id, known)| (*id, *known)))
+            && has_peer_outside(&self.seen)
+        {
+            *at = now;
+        }
+    }
+
+    /// Returns how long a check waits for the report of a running replica.
+    fn patience(&self, group: &impl Group, check: &Check) -> Duration {
+        if check.reports.values().any(|report| report.is_diverged && is_chosen(report)) {
+            // That replica may need a snapshot of the chosen state.
+            ABSENCE_GRACE
+        } else if check.depth == Depth::Replay {
+            self.peer_timeout(group) * REPLAY_PATIENCE
+        } else {
+            self.peer_timeout(group)
+        }
+    }
+
+    /// Lets tables that agree serve while the check still waits for a slow replica, unless they are
+    /// all replays, which that replica may contradict.
+    fn verify_early(&mut self, group: &impl Group, outputs: &mut Vec<Output>, now: Time) {
+        if let Step::Collecting(check) = &mut self.step
+            && self.subject == Subject::Tables
+            && !check.has_verified
+            && check.reports.len() > 1
+            && now.since(check.began) >= ABSENCE_GRACE
+        {
+            check.has_verified = true;
+            let verdict = check.verdict(group, self.subject, false);
+            if verdict.losers.is_empty() && !check.reports.values().all(Report::is_fresh_replay) {
+                check.verify(&verdict, outputs);
+            }
+        }
+    }
+
+    /// Ends the check once no further report is expected.
+    pub(super) fn judge_check(&mut self, group: &impl Group, outputs: &mut Vec<Output>, now: Time) {
+        let Step::Collecting(check) = &self.step else { return };
+        let Check { slot, depth, began, is_partial, ref reports, .. } = *check;
+        let is_awaited = |(peer, incarnation)| {
+            self.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
+        };
+        let lacks_reports =
+            !reports.contains_key(&group.id()) || group.audited_peers().any(is_awaited);
+        if lacks_reports {
+            if now.since(began) < self.patience(group, check) {
+                return self.verify_early(group, outputs, now);
+            }
+            self.covered = Slot::ZERO;
+        }
+
+        let members = group.members().count();
+        let verdict = check.verdict(group, self.subject, self.may_guess);
+        self.asked.retain(|id, _| reports.contains_key(id));
+        self.incomplete_since = (reports.len() + usize::from(is_partial) < members)
+            .then(|| self.incomplete_since.unwrap_or(now));
+
+        // Rule H10.
+        if !verdict.losers.is_empty() && depth == Depth::Quick {
+            self.step = Step::Scheduled(Depth::Thorough, now);
+            return;
+        }
+        let grace_end = self.incomplete_since.map_or(now, |since| since.after(ABSENCE_GRACE));
+        if !verdict.losers.is_empty() && !verdict.has_majority && now < grace_end {
+            self.step = Step::Scheduled(Depth::Thorough, grace_end);
+            return;
+        }
+
+        check.send_pasts(group, &verdict, outputs);
+        // A leader whose peers have just gone has been compared with nothing.
+        if self.subject == Subject::Tables && (reports.len() > 1 || lacks_reports) {
+            check.verify(&verdict, outputs);
+        }
+
+        let actions = self.actions(&verdict, now);
+        // A check that leads to a repair falls under the limit on repairs instead.
+        if depth != Depth::Quick && actions.iter().all(|(_, action)| *action != Action::Snapshot) {
+            // A host also takes part in the checks that the other members lead.
+            let leaders = if group.is_hosted() { members as u32 } else { 1 };
+            self.cpu.spend(self.thorough_cost * CPU_SHARE * leaders, now);
+        }
+
+        // Tables have no second copy to replay on.
+        let may_replay = depth != Depth::Replay && self.subject == Subject::App;
+        let has_parties = verdict.impasse == Some(Impasse::Dispute) && verdict.losers.len() > 1;
+        let next = (may_replay && has_parties).then_some(Depth::Replay);
+        self.step =
+            if actions.is_empty() { Step::Idle } else { Step::Deciding(slot, actions, next) };
+    }
+
+    /// Returns a peer that keeps serving during a long check of a busy group. The last check covered
+    /// it, and so will the next.
+    fn peer_to_leave_out(&self, group: &impl Group, depth: Depth) -> Option<ReplicaId> {
+        let is_routine = depth == Depth::Quick && self.covered > Slot::ZERO;
+        let is_busy = group.committed() > self.covered;
+        let peers = group.peers().len();
+        let keeps_majority = peers >= 2 && group.audited_peers().count() == peers;
+        if !(self.pauses_long && is_routine && is_busy && keeps_majority) {
+            return None;
+        }
+
+        let was_covered = |(peer, incarnation): &_| self.asked.get(peer) == Some(incarnation);
+        group.audited_peers().find(was_covered).map(|(peer, _)| peer)
+    }
+
+    /// Returns the check or the verdict that is due.
+    pub(super) fn proposal(&self, group: &impl Group, now: Time) -> Option<Proposal> {
+        let understood = |(id, action): (ReplicaId, Action)| {
+            let is_old = group.version(id) == Some(Version::Reports);
+            (id, if is_old { action.without_evidence() } else { action })
+        };
+
+        match self.step {
+            Step::Scheduled(depth, at) if at <= now && !group.awaits_repair() => {
+                let mut asked: BTreeMap<_, _> = group.audited_peers().collect();
+                // A peer that missed the last check would be awaited for as long as a replay.
+                asked.retain(|id, _| depth != Depth::Replay || self.asked.contains_key(id));
+                asked.insert(group.id(), group.incarnation());
+                let left_out = self.peer_to_leave_out(group, depth);
+                let is_partial = left_out.is_some_and(|peer| asked.remove(&peer).is_some());
+
+                let actions = asked.keys().map(|id| understood((*id, Action::Check(depth))));
+                let actions = actions.collect();
+                Some(Proposal { check: Slot::ZERO, asked, actions, repeated: None, is_partial })
+            }
+            Step::Deciding(check, ref actions, _) => {
+                let request = actions.iter().find(|(_, action)| *action == Action::Snapshot);
+                Some(Proposal {
+                    check,
+                    asked: self.asked.clone(),
+                    actions: actions.iter().copied().map(understood).collect(),
+                    repeated: request.copied().filter(|_| self.subject == Subject::Tables),
+                    is_partial: false,
+                })
+            }
+            Step::Idle | Step::Scheduled(..) | Step::Collecting(_) => None,
+        }
+    }
+
+    pub(super) fn on_proposed(
+        &mut self,
+        group: &impl Group,
+        proposal: Proposal,
+        slot: Slot,
+        now: Time,
+    ) {
+        match self.step {
+            Step::Scheduled(depth, _) => {
+                self.seen.extend(&proposal.asked);
+                self.seen.retain(|id, _| group.peers().contains(id));
+                self.asked = proposal.asked;
+                self.covered = slot;
+                self.step = Step::Collecting(Check {
+                    slot,
+                    depth,
+                    began: now,
+                    is_partial: proposal.is_partial,
+                    has_verified: false,
+                    reports: BTreeMap::new(),
+                });
+            }
+            Step::Deciding(_, _, next) => {
+                if slot == self.covered.next() {
+                    self.covered = slot;
+                }
+                self.step = next.map_or(Step::Idle, |depth| Step::Scheduled(depth, now));
+            }
+            Step::Idle | Step::Collecting(_) => unreachable!("no input may follow a proposal"),
+        }
+    }
+
+    /// Reserves the budget for a check, so that the groups of a host take turns.
+    fn schedule(&mut self, now: Time) -> Step {
+        let at = self.cpu.available_at(CPU_BURST, now).max(now.after(CHECK_DELAY));
+        self.reserved = self.quick_cost + CHECK_OVERHEAD;
+        self.cpu.spend(self.reserved * CPU_SHARE, now);
+        Step::Scheduled(Depth::Quick, at)
+    }
+
+    /// Returns the actions that carry out a verdict, within the limit on repairs.
+    fn actions(&mut self, verdict: &Verdict, now: Time) -> Vec<(ReplicaId, Action)> {
+        let wants_repair = verdict.losers.iter().any(|loser| loser.source.is_some());
+        let burst = REPAIR_INTERVAL * (REPAIR_BURST - 1);
+        let may_repair = self.repairs.available_at(burst, now) <= now;
+        if wants_repair {
+            // The next check confirms the repair, or orders it again.
+            self.covered = Slot::ZERO;
+        }
+        if wants_repair && may_repair {
+            self.repairs.spend(REPAIR_INTERVAL, now);
+        }
+
+        let mut actions: Vec<_> =
+            verdict.kept.iter().filter_map(|(id, change)| Some((*id, (*change)?))).collect();
+        for &Loser { id, field, source, is_outranked } in &verdict.losers {
+            let Some(source) = source.filter(|_| may_repair) else {
+                let action = match verdict.impasse {
+                    Some(Impasse::Dispute) => Action::Suspend { field, is_outranked },
+                    Some(Impasse::ChangedReplay) => Action::Refuse,
+                    None => Action::Withdraw { field },
+                };
+                actions.push((id, action));
+                continue;
+            };
+            actions.push((id, Action::Repair { field, source }));
+            if !actions.contains(&(source, Action::Snapshot)) {
+                actions.push((source, Action::Snapshot));
+            }
+        }
+        actions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repairs_beyond_the_burst_wait_while_their_replicas_stay_withdrawn() {
+        let [source, id] = [1, 2].map(ReplicaId::new);
+        let losers = vec![Loser { id, field: None, source: Some(source), is_outranked: false }];
+        let verdict =
+            Verdict { kept: vec![(source, None)], losers, has_majority: false, impasse: None };
+        let repair = [(id, Action::Repair { field: None, source }), (source, Action::Snapshot)];
+
+        let mut auditor = Auditor::default();
+        for _ in 0..REPAIR_BURST {
+            assert_eq!(auditor.actions(&verdict, Time::ZERO), repair);
+        }
+        assert_eq!(auditor.actions(&verdict, Time::ZERO), [(id, Action::Withdraw { field: None })]);
+        assert_eq!(auditor.actions(&verdict, Time::ZERO.after(REPAIR_INTERVAL)), repair);
+    }
+
+    #[test]
+    fn checks_of_a_large_state_take_two_percent_of_the_time() {
+        let mut auditor = Auditor { quick_cost: Duration::from_secs(1), ..Auditor::default() };
+        let mut now = Time::ZERO;
+        for _ in 0..100 {
+            auditor.step = auditor.schedule(now);
+            now = auditor.wake_at(now).expect("a check is scheduled");
+        }
+        assert!((4900..=5000).contains(&now.since(Time::ZERO).as_secs()), "{now:?}");
+    }
+}

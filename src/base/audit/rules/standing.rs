@@ -1,0 +1,520 @@
+//! What audits have found out about this replica's state, and what it does at each marker.
+//!
+//! # Invariants
+//!
+//! - A verdict or a notice applies only to the state that was reported for its check.
+//! - The past is that of the current state, or of the recorded one if the replay has changed it.
+
+use paxos_core::ids::{ClientId, ReplicaId, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::verdict::Impasse;
+use super::{Action, Depth, Evidence, Marker, Past, Provenance, Report, Subject};
+
+/// The part of a standing that is stored as soon as it changes.
+#[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
+pub(crate) struct Findings {
+    pub(crate) provenance: Provenance,
+    /// The difference because of which the replica does not serve.
+    pub(crate) diverged: Option<String>,
+    /// The first difference since an operator cleared the alarm.
+    pub(crate) alarm: Option<String>,
+    /// The slot from which the replica has run beside a release without audits, until all members
+    /// have agreed with it.
+    pub(crate) mixed_since: Option<u64>,
+    /// Whether `diverged` stems from a dispute, and not from a lost verdict.
+    #[serde(skip)]
+    pub(crate) is_suspended: bool,
+    /// Whether another party to that dispute has a confirmation that this state lacks.
+    #[serde(skip)]
+    pub(crate) is_outranked: bool,
+}
+
+/// Describes the state that an earlier incarnation has recorded.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct RecordHead {
+    pub(crate) slot: Slot,
+    /// Whether a majority had agreed with that incarnation.
+    pub(crate) was_confirmed: bool,
+    pub(crate) is_of_other_program: bool,
+}
+
+/// How a replay compares with the record.
+#[derive(Debug)]
+pub(crate) enum Replayed {
+    Same,
+    /// It differs in this field.
+    Changed(String),
+    /// It differs, and an operator has accepted that.
+    Accepted,
+    NotComparable,
+}
+
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
+enum Replay {
+    /// There is no record, or it is no evidence for other replicas.
+    #[default]
+    Unchecked,
+    Pending(RecordHead),
+    Unchanged(Slot),
+    Changed {
+        slot: Slot,
+        field: String,
+    },
+}
+
+/// What has become of an operator's choice of this state.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub(crate) enum Choice {
+    #[default]
+    None,
+    /// It holds until a majority has confirmed the state.
+    Holds,
+    /// Another state was kept first.
+    Overruled,
+}
+
+/// What brings a replica that does not serve back into service.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Remedy {
+    /// A restart with the previous release, or with `accept_changed_replay`.
+    PreviousRelease,
+    /// The absent voters, or `keep-state`.
+    Choice,
+    /// A repair, which needs no operator.
+    Repair,
+}
+
+/// Why a replica has stopped serving.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Stop {
+    Dispute,
+    FirstLoss,
+    /// It has lost a verdict while its alarm was raised.
+    LaterLoss,
+}
+
+/// Something that the apply task must do before it applies the next slot.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Hash the state, and complete the report.
+    Inspect(Depth, Box<Report>),
+    /// Make a snapshot for the replicas that are repaired.
+    Snapshot,
+    /// Store the findings, and answer the requests that have waited.
+    Store,
+    /// Count a state that differs.
+    CountDifference,
+    /// Log the cause, drop the cached replies, store the findings and save the state.
+    Stop(Stop, String),
+    /// Restore a snapshot of this replica, and then call [`Standing::on_repaired`].
+    Repair(ReplicaId),
+}
+
+/// The last check, unless a snapshot was restored since.
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
+struct Answer {
+    slot: Slot,
+    /// The path of each reported field, once the state is hashed.
+    paths: Option<Vec<String>>,
+    has_dropped_field: bool,
+    /// Whether the report said that an operator has chosen the state.
+    was_chosen: bool,
+}
+
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(crate) struct Standing {
+    subject: Subject,
+    pub(crate) findings: Findings,
+    /// The slot of the snapshot that the state was last restored from, or of the stored tables.
+    restored: Slot,
+    replay: Replay,
+    /// Whether another program wrote the recorded state.
+    is_upgraded: bool,
+    /// `None` if it is unknown, as after a confirmation by a leader that keeps no pasts.
+    past: Option<Past>,
+    has_unrecorded_past: bool,
+    /// The past of the state that the last check may repair this one with.
+    past_of_source: Option<Past>,
+    /// Whether a majority has kept the state since it was started or copied.
+    is_confirmed: bool,
+    is_unverified: bool,
+    answer: Option<Answer>,
+    impasse: Option<Impasse>,
+    choice: Choice,
+}
+
+impl Standing {
+    /// Starts an incarnation whose stored state includes `restored`.
+    pub(crate) fn new(subject: Subject, findings: Findings, restored: Slot) -> Self {
+        let is_unverified = subject == Subject::Tables;
+        Self { subject, findings, restored, is_unverified, ..Self::default() }
+    }
+
+    /// Takes the record of an earlier incarnation. Returns whether the replay must reproduce it.
+    pub(crate) fn on_record_found(&mut self, head: RecordHead) -> bool {
+        self.is_upgraded = head.is_of_other_program;
+        if head.slot > self.restored {
+            self.replay = Replay::Pending(head);
+        } else if head.was_confirmed {
+            self.replay = Replay::Unchanged(head.slot);
+        }
+        head.slot > self.restored
+    }
+
+    /// Takes the past that was recorded with the state of `slot`, after [`Standing::on_record_found`].
+    /// It holds only if nothing up to that slot is replayed unchecked.
+    pub(crate) fn on_past_found(&mut self, slot: Slot, past: Past) {
+        let is_checked = matches!(self.replay, Replay::Pending(head) if head.slot >= slot);
+        if slot <= self.restored || is_checked {
+            self.past = Some(past);
+        } else {
+            self.set_past(Some(Past::default()));
+        }
+    }
+
+    /// Takes the result of comparing the replay with the record. Rule H15.
+    pub(crate) fn on_replayed(&mut self, replayed: Replayed) {
+        let Replay::Pending(RecordHead { slot, was_confirmed, .. }) = self.replay else { return };
+        self.replay = match replayed {
+            Replayed::Same if !was_confirmed => Replay::Unchecked,
+            Replayed::Same | Replayed::Accepted => Replay::Unchanged(slot),
+            Replayed::Changed(field) => Replay::Changed { slot, field },
+            Replayed::NotComparable => {
+                self.set_past(Some(Past::default()));
+                Replay::Unchecked
+            }
+        };
+    }
+
+    pub(crate) fn subject(&self) -> Subject {
+        self.subject
+    }
+
+    /// Returns whether the replica gives nothing from its state. Rules H12 and H15.
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.findings.diverged.is_some() || self.has_changed_replay()
+    }
+
+    /// Returns whether these are tables that wait for a comparison. Rule H18.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_unverified
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
+    pub(super) fn has_lost(&self) -> bool {
+        self.findings.diverged.is_some() && !self.findings.is_suspended
+    }
+
+    fn has_changed_replay(&self) -> bool {
+        matches!(self.replay, Replay::Changed { .. })
+    }
+
+    /// Returns whether a replay has changed a state, and no voter has the earlier one.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.impasse == Some(Impasse::ChangedReplay)
+    }
+
+    /// Returns whether the state serves, or is only suspended.
+    pub(crate) fn may_be_recorded(&self) -> bool {
+        !self.is_unverified && !self.has_lost() && !self.has_changed_replay()
+    }
+
+    /// Returns why no snapshot or digest may come from the replayed state. Rules H15 and H20.
+    pub(crate) fn replay_objection(&self) -> Option<&'static str> {
+        match self.replay {
+            Replay::Unchecked | Replay::Unchanged(_) => None,
+            Replay::Pending(_) => Some("the replay has not reached the recorded state yet"),
+            Replay::Changed { .. } => Some("replaying the log has changed the state"),
+        }
+    }
+
+    /// Returns why the replica does not serve, and what ends that.
+    pub(crate) fn fault(&self) -> Option<(String, Remedy)> {
+        if let Replay::Changed { slot, field } = &self.replay {
+            let cause = format!(
+                "replaying the log changed `{field}`, which had another value after {slot} before \
+                 this start: `apply` or the initial state has changed, or is not deterministic"
+            );
+            return Some((cause, Remedy::PreviousRelease));
+        }
+
+        let cause = self.findings.diverged.clone()?;
+        Some(if self.is_refused() {
+            let cause = "replaying the log changed the state of another member, whose health names \
+                         the field, and this one has no record to check its own replay against";
+            (cause.to_owned(), Remedy::PreviousRelease)
+        } else if self.findings.is_outranked {
+            let hint = "another replica has a confirmed state that this one may not descend from";
+            (format!("{cause}; {hint}"), Remedy::Choice)
+        } else if self.findings.is_suspended || self.impasse == Some(Impasse::Dispute) {
+            (cause, Remedy::Choice)
+        } else {
+            (cause, Remedy::Repair)
+        })
+    }
+
+    /// Marks a disputed state as an operator's choice, and returns whether there is one.
+    pub(crate) fn choose(&mut self) -> bool {
+        let is_disputed = matches!(self.fault(), Some((_, Remedy::Choice)));
+        if is_disputed {
+            self.choice = Choice::Holds;
+        }
+        is_disputed
+    }
+
+    pub(crate) fn choice(&self) -> Choice {
+        self.choice
+    }
+
+    /// Clears the alarm of a replica that serves, and returns whether there was one.
+    pub(crate) fn clear_alarm(&mut self) -> bool {
+        !self.is_diverged() && self.findings.alarm.take().is_some()
+    }
+
+    /// Notes a peer without audits, and returns whether the findings have changed.
+    pub(crate) fn on_unaudited_peer(&mut self, committed: Slot) -> bool {
+        let is_first = self.subject == Subject::App && self.findings.mixed_since.is_none();
+        if is_first {
+            self.findings.mixed_since = Some(committed.number());
+        }
+        is_first
+    }
+
+    /// Notes that a command was applied without one of its fields.
+    pub(crate) fn on_field_dropped(&mut self) {
+        self.findings.provenance = Provenance::Lossy;
+        if let Some(answer) = &mut self.answer {
+            answer.has_dropped_field = true;
+        }
+    }
+
+    /// Handles a marker in `slot`, on the incarnation whose client id is `own`. Rule H9.
+    pub(crate) fn on_marker(&mut self, own: ClientId, slot: Slot, marker: Marker) -> Vec<Task> {
+        match marker.action {
+            _ if marker.to != own => Vec::new(),
+            Action::Check(depth) => vec![Task::Inspect(depth, Box::new(self.begin_check(slot)))],
+            _ if !self.has_reported(marker.check) => Vec::new(),
+            Action::Keep => self.resume(),
+            Action::KeepAsComplete => {
+                if self.answer.as_ref().is_some_and(|answer| !answer.has_dropped_field) {
+                    self.findings.provenance = Provenance::Complete;
+                }
+                self.resume()
+            }
+            Action::KeepAsUnanimous => {
+                self.findings.mixed_since = None;
+                self.resume()
+            }
+            // Tables are copied on request. The marker only gives that copy a later slot.
+            Action::Snapshot if self.subject == Subject::Tables => Vec::new(),
+            Action::Snapshot => vec![Task::Snapshot],
+            Action::Suspend { field, is_outranked } => self.suspend(field, is_outranked),
+            Action::Refuse => self.withdraw(None, Some(Impasse::ChangedReplay)),
+            Action::Withdraw { field } => self.withdraw(field, None),
+            Action::Repair { field, source } => {
+                let mut tasks = self.lose(field);
+                tasks.push(Task::Repair(source));
+                tasks
+            }
+        }
+    }
+
+    fn begin_check(&mut self, slot: Slot) -> Report {
+        let is_chosen = self.choice == Choice::Holds;
+        self.answer = Some(Answer { slot, was_chosen: is_chosen, ..Answer::default() });
+        self.past_of_source = None;
+
+        let Findings { provenance, mixed_since, is_suspended, is_outranked, .. } = self.findings;
+        let is_upgraded = self.is_upgraded;
+        let mut evidence = Evidence { is_suspended, is_chosen, is_upgraded, ..Evidence::default() };
+        match self.replay {
+            Replay::Unchecked | Replay::Pending(_) => {}
+            Replay::Unchanged(slot) => evidence.unchanged_at = slot.number(),
+            Replay::Changed { slot, .. } => evidence.changed_at = Some(slot.number()),
+        }
+
+        Report {
+            fingerprint: None,
+            provenance,
+            is_diverged: self.is_diverged(),
+            was_confirmed: self.is_confirmed,
+            restored: self.restored.number(),
+            mixed_since,
+            evidence: Some(evidence),
+            past: self.past.clone(),
+            is_outranked,
+        }
+    }
+
+    /// Notes that the state was hashed for the check in `slot`, with the paths of its fields.
+    pub(crate) fn on_hashed(&mut self, slot: Slot, paths: Vec<String>) {
+        if let Some(answer) = self.answer.as_mut().filter(|answer| answer.slot == slot) {
+            answer.paths = Some(paths);
+        }
+    }
+
+    fn has_reported(&self, slot: Slot) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.slot == slot && answer.paths.is_some())
+    }
+
+    /// Names a field of the last report and its slot, for a message.
+    fn locate(&self, field: Option<u16>) -> String {
+        let Some(Answer { slot, paths, .. }) = &self.answer else { return String::new() };
+        let path = field.and_then(|index| paths.as_ref()?.get(usize::from(index)));
+        let location = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
+        format!("{} after {slot}", location.unwrap_or_default())
+    }
+
+    fn resume(&mut self) -> Vec<Task> {
+        self.end_dispute();
+        self.findings.diverged = None;
+        self.verify();
+        // A choice that this verdict did not need must not decide a later one.
+        if !self.answer.as_ref().is_some_and(|answer| answer.was_chosen) {
+            self.end_choice(Choice::None);
+        }
+        vec![Task::Store]
+    }
+
+    fn end_dispute(&mut self) {
+        self.findings.is_suspended = false;
+        self.findings.is_outranked = false;
+        self.impasse = None;
+    }
+
+    fn end_choice(&mut self, outcome: Choice) {
+        if self.choice == Choice::Holds {
+            self.choice = outcome;
+        }
+    }
+
+    /// Stops serving from a state that may yet be kept. Rule H17.
+    fn suspend(&mut self, field: Option<u16>, is_outranked: bool) -> Vec<Task> {
+        let mut task = Task::Store;
+        if !self.is_diverged() {
+            let location = self.locate(field);
+            let cause = format!(
+                "the replicas' states differed{location}, and none has a majority that can decide"
+            );
+            self.findings.is_suspended = true;
+            self.findings.diverged = Some(cause.clone());
+            task = Task::Stop(Stop::Dispute, cause);
+        }
+
+        self.impasse = Some(Impasse::Dispute);
+        self.findings.is_outranked |= is_outranked && self.findings.is_suspended;
+        vec![task]
+    }
+
+    fn withdraw(&mut self, field: Option<u16>, impasse: Option<Impasse>) -> Vec<Task> {
+        // Such a replica stores no verdict, so that its previous release serves at once.
+        let tasks = if self.has_changed_replay() { Vec::new() } else { self.lose(field) };
+        self.impasse = impasse;
+        tasks
+    }
+
+    /// Stops serving, and raises the alarm. Rule H12.
+    fn lose(&mut self, field: Option<u16>) -> Vec<Task> {
+        let had_lost = self.has_lost();
+        self.end_dispute();
+        self.end_choice(Choice::Overruled);
+        if had_lost {
+            return Vec::new();
+        }
+
+        let mut tasks = Vec::new();
+        let cause = if let Replay::Changed { slot, field } = &self.replay {
+            format!("replaying the log up to {slot} changed this replica's state in `{field}`")
+        } else {
+            tasks.push(Task::CountDifference);
+            format!("this replica's state differed from the cluster's{}", self.locate(field))
+        };
+        let stop = if self.findings.alarm.is_none() { Stop::FirstLoss } else { Stop::LaterLoss };
+        self.findings.alarm.get_or_insert_with(|| cause.clone());
+        self.findings.diverged = Some(cause.clone());
+        tasks.push(Task::Stop(stop, cause));
+        tasks
+    }
+
+    /// Notes that the state now comes from a peer's snapshot of `slot`.
+    pub(crate) fn on_restored(&mut self, slot: Slot) {
+        if !matches!(self.replay, Replay::Pending(head) if head.slot > slot) {
+            self.replay = Replay::Unchecked;
+        }
+        self.restored = slot;
+        self.answer = None;
+        self.is_confirmed = false;
+        self.is_unverified = self.subject == Subject::Tables;
+        self.set_past(Some(Past::default()));
+        self.end_choice(Choice::Overruled);
+        self.findings.provenance = Provenance::Received;
+        self.findings.mixed_since = None;
+    }
+
+    /// Notes that the snapshot of the last [`Standing::on_restored`] was that of a [`Task::Repair`].
+    pub(crate) fn on_repaired(&mut self) {
+        if let Some(past) = self.past_of_source.take() {
+            self.is_confirmed = true;
+            self.set_past(Some(past));
+        }
+        self.resume();
+    }
+
+    pub(super) fn on_past_of_source(&mut self, slot: Slot, past: Past) {
+        if self.has_reported(slot) {
+            self.past_of_source = Some(past);
+        }
+    }
+
+    pub(super) fn on_confirmed(&mut self, slot: Slot, past: Option<Past>) {
+        if self.has_reported(slot) {
+            self.is_confirmed = true;
+            self.end_choice(Choice::None);
+            self.set_past(past);
+            self.verify();
+        }
+    }
+
+    /// Confirms the only member, which is a majority. Any slot will do, because a joiner has none.
+    pub(super) fn confirm_only_member(&mut self, id: ReplicaId) {
+        if !self.is_confirmed && !self.is_diverged() {
+            let mut past = self.past.clone().unwrap_or_default();
+            past.add(id, Slot::new(1));
+            self.is_confirmed = true;
+            self.set_past(Some(past));
+        }
+    }
+
+    pub(super) fn on_verified(&mut self, slot: Slot) {
+        if self.has_reported(slot) {
+            self.verify();
+        }
+    }
+
+    pub(super) fn verify(&mut self) {
+        self.is_unverified = false;
+    }
+
+    fn set_past(&mut self, past: Option<Past>) {
+        self.has_unrecorded_past |= self.past != past;
+        self.past = past;
+    }
+
+    /// Returns whether the past must be recorded. That of an initial state is not worth a write.
+    pub(crate) fn has_past_to_record(&self, last_command: Slot) -> bool {
+        self.has_unrecorded_past && last_command.max(self.restored) > Slot::ZERO
+    }
+
+    pub(crate) fn past(&self) -> Option<&Past> {
+        self.past.as_ref()
+    }
+
+    pub(crate) fn on_past_recorded(&mut self, past: Option<&Past>) {
+        self.has_unrecorded_past = self.past() != past;
+    }
+}

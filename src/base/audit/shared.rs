@@ -1,0 +1,277 @@
+//! Shares the audit between the tasks of a node, shows its findings in health, and keeps them in a
+//! file. See docs/formats/app.md for the layout.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::{GroupId, Slot};
+use paxos_env::fs::{self, File};
+
+use super::{
+    Audit, AuditDir, AuditOptions, Budget, Durability, Findings, Output, Provenance, Remedy,
+    Standing, Subject,
+};
+use crate::base::blocking::spawn_blocking;
+use crate::base::problem::{Problem, Problems};
+
+const VERSION: u8 = 1;
+const FINDINGS_FILE: &str = "standing";
+const DIVERGED: &str = "state_diverged";
+const ALARM: &str = "divergence_alarm";
+
+const REPLAY_REMEDY: &str = "a member that still has the earlier state and the same fields repairs \
+    this one; otherwise start the previous release, which still has that state, and put the change \
+    behind a level (`App::level` or `TableApp::LEVEL`) or run `paxosctl snapshot` on every node before you upgrade; to \
+    change the past instead, or until `apply` is made deterministic, start with the setting \
+    `accept_changed_replay` (PAXOS_ACCEPT_CHANGED_REPLAY, if the program reads its environment)";
+
+const REPAIR_REMEDY: &str = "the replica rebuilds its state from a member of its own release; if \
+    this lasts, start all members with the newest release, or replace this one";
+
+fn encode(findings: &Findings) -> Vec<u8> {
+    let mut bytes = postcard::to_stdvec(&(VERSION, findings)).expect("findings are plain data");
+    // An earlier release ignores these. Only a suspended replica is outranked.
+    bytes.extend(findings.is_suspended.then_some(1));
+    bytes.extend(findings.is_outranked.then_some(1));
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<Findings> {
+    let (body, check) = bytes.split_last_chunk()?;
+    let (findings, rest) = postcard::take_from_bytes(body.strip_prefix(&[VERSION])?).ok()?;
+    let is_suspended = rest.starts_with(&[1]);
+    let is_outranked = rest.starts_with(&[1, 1]);
+    let findings = Findings { is_suspended, is_outranked, ..findings };
+    (crc32c::crc32c(body) == u32::from_le_bytes(*check)).then_some(findings)
+}
+
+/// Reads a group's findings. If they are damaged, the replica serves only after the next audit.
+fn read_findings(dir: &AuditDir) -> Findings {
+    let path = dir.path().join(FINDINGS_FILE);
+    let findings = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Findings::default()),
+        read => read.ok().and_then(|bytes| decode(&bytes)),
+    };
+    findings.unwrap_or_else(|| {
+        let cause = format!("{} is unreadable, so the state may differ", path.display());
+        Findings {
+            provenance: Provenance::Lossy,
+            diverged: Some(cause.clone()),
+            alarm: Some(cause),
+            ..Findings::default()
+        }
+    })
+}
+
+#[derive(Debug)]
+pub(crate) struct SharedAudit {
+    pub(crate) subject: Subject,
+    dir: AuditDir,
+    problems: Problems,
+    audit: Mutex<Audit>,
+    /// The findings on disk. Locked while they are written, and before `audit`.
+    stored: Mutex<Findings>,
+    /// Copies of the audit's answers, for the paths that every request takes.
+    is_diverged: AtomicBool,
+    is_unverified: AtomicBool,
+    holds_reads: AtomicBool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl SharedAudit {
+    /// Removes the findings of a retired replica, so that the next one does not inherit them.
+    #[cfg(feature = "service")]
+    pub(crate) async fn remove(data_dir: &std::path::Path, group: GroupId) -> io::Result<()> {
+        let dir = AuditDir::of(data_dir, group).path().to_owned();
+        let remove = move || match fs::remove_file(dir.join(FINDINGS_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| File::open(dir)?.sync_all()),
+        };
+        spawn_blocking(remove).await?
+    }
+
+    /// Starts the audit of a replica whose stored state includes `restored`.
+    pub(crate) fn load(
+        options: &AuditOptions,
+        group: GroupId,
+        subject: Subject,
+        restored: Slot,
+        cpu: Budget,
+        problems: Problems,
+    ) -> Arc<Self> {
+        let dir = AuditDir::of(&options.data_dir, group);
+        let findings = read_findings(&dir);
+        let standing = Standing::new(subject, findings.clone(), restored);
+        let shared = Self {
+            subject,
+            dir,
+            problems,
+            audit: Mutex::new(Audit::new(standing, cpu, options.repair_without_evidence)),
+            stored: Mutex::new(findings),
+            is_diverged: AtomicBool::new(false),
+            is_unverified: AtomicBool::new(false),
+            holds_reads: AtomicBool::new(false),
+        };
+        shared.change(|_| {});
+        Arc::new(shared)
+    }
+
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.is_diverged.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_unverified.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn holds_reads(&self) -> bool {
+        self.holds_reads.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Audit) -> T) -> T {
+        read(&lock(&self.audit))
+    }
+
+    pub(crate) fn standing<T>(&self, read: impl FnOnce(&Standing) -> T) -> T {
+        read(&lock(&self.audit).standing)
+    }
+
+    /// Returns the problem of a changed replay that no voter can repair.
+    pub(crate) fn refusal(&self) -> Option<Problem> {
+        self.problem().filter(|_| self.standing(Standing::is_refused))
+    }
+
+    /// Returns why the replica does not serve.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        self.standing(|standing| self.problem_of(standing))
+    }
+
+    fn problem_of(&self, standing: &Standing) -> Option<Problem> {
+        let (cause, remedy) = standing.fault()?;
+        let remedy = match remedy {
+            Remedy::PreviousRelease => REPLAY_REMEDY.to_owned(),
+            Remedy::Repair => REPAIR_REMEDY.to_owned(),
+            Remedy::Choice => format!(
+                "start any absent voter, which may decide between the states, or compare the state \
+                 saved in {} with the other nodes' and run `paxosctl keep-state` on the node whose \
+                 state is right",
+                self.dir.path().display()
+            ),
+        };
+        Some(Problem::unready(DIVERGED, cause, remedy))
+    }
+
+    /// Gives the audit an input of the driver. None of those changes the findings.
+    pub(crate) fn drive<T>(&self, input: impl FnOnce(&mut Audit) -> T) -> (T, Vec<Output>) {
+        let mut audit = lock(&self.audit);
+        let result = input(&mut audit);
+        self.copy_answers(&audit);
+        (result, audit.take_outputs())
+    }
+
+    /// Changes the standing in memory, and the node's health with it.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
+        let mut audit = lock(&self.audit);
+        let result = change(&mut audit.standing);
+        self.copy_answers(&audit);
+        self.report_problems(&audit.standing);
+        result
+    }
+
+    fn copy_answers(&self, audit: &Audit) {
+        self.is_diverged.store(audit.standing.is_diverged(), Ordering::Release);
+        self.is_unverified.store(audit.standing.is_unverified(), Ordering::Release);
+        self.holds_reads.store(audit.holds_reads(), Ordering::Release);
+    }
+
+    fn report_problems(&self, standing: &Standing) {
+        if let Some(problem) = self.problem_of(standing) {
+            self.problems.report(problem);
+        } else {
+            self.problems.clear(DIVERGED);
+        }
+        if let Some(cause) = &standing.findings.alarm {
+            let remedy = format!(
+                "check that `apply` is deterministic and the same in all releases, using the \
+                 state saved in {}, then run `paxosctl clear-alarm`",
+                self.dir.path().display()
+            );
+            self.problems.report(Problem::warning(ALARM, cause, remedy));
+        } else {
+            self.problems.clear(ALARM);
+        }
+    }
+
+    /// Makes the findings durable, if they have changed.
+    pub(crate) async fn store(self: Arc<Self>) -> io::Result<()> {
+        let store = move || {
+            let mut stored = lock(&self.stored);
+            let findings = self.standing(|standing| standing.findings.clone());
+            if *stored != findings {
+                self.dir.write(FINDINGS_FILE, &[&encode(&findings)], Durability::New)?;
+                *stored = findings;
+            }
+            Ok(())
+        };
+        spawn_blocking(store).await?
+    }
+
+    /// Saves a diverged state for diagnosis.
+    pub(crate) async fn save(
+        self: Arc<Self>,
+        name: &'static str,
+        state: Vec<u8>,
+    ) -> io::Result<()> {
+        spawn_blocking(move || self.dir.write(name, &[&state], Durability::New)).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn findings_survive_a_restart_and_damage_counts_as_divergence() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let options = AuditOptions {
+            data_dir: dir.path().to_owned(),
+            accept_changed_replay: false,
+            repair_without_evidence: false,
+        };
+        let load = || {
+            SharedAudit::load(
+                &options,
+                GroupId::new(7),
+                Subject::App,
+                Slot::ZERO,
+                Budget::default(),
+                Problems::default(),
+            )
+        };
+        let findings = Findings {
+            provenance: Provenance::Lossy,
+            diverged: None,
+            alarm: Some("x".to_owned()),
+            mixed_since: Some(4),
+            is_suspended: true,
+            is_outranked: true,
+        };
+        let audit = load();
+        audit.change(|standing| standing.findings.clone_from(&findings));
+        audit.store().await?;
+        assert_eq!(load().standing(|standing| standing.findings.clone()), findings);
+
+        let path = dir.path().join("audit/7/standing");
+        let mut bytes = fs::read(&path)?;
+        assert_eq!(bytes[..10], [1, 2, 0, 1, 1, b'x', 1, 4, 1, 1]);
+        bytes[1] = 0;
+        fs::write(&path, bytes)?;
+        assert!(load().is_diverged());
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! One replica: its real [`Standing`], with a model of its state machine and its files.
+
+use paxos_core::ids::Slot;
+
+use crate::rules::{
+    FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Standing, Subject,
+};
+
+/// Either of two releases, which give every command but the first a different effect.
+pub(crate) type Release = u8;
+
+/// A state, as the effect of each of its commands. It descends from its prefixes.
+pub(crate) type Effects = Vec<Release>;
+
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
+pub(crate) struct State {
+    pub(crate) slot: Slot,
+    pub(crate) effects: Effects,
+}
+
+impl State {
+    /// Applies the log up to `slot`. `commands` has the slot of each command.
+    pub(crate) fn advance(&mut self, commands: &[Slot], slot: Slot, release: Release) {
+        let count = commands.iter().filter(|command| **command <= slot).count();
+        for index in self.effects.len()..count {
+            self.effects.push(if index == 0 { 0 } else { release });
+        }
+        self.slot = self.slot.max(slot);
+    }
+
+    pub(crate) fn fingerprint(&self, release: Release) -> Fingerprint {
+        let digest = self.effects.iter().fold(1, |digest, effect| digest * 2 + u64::from(*effect));
+        let field = FieldDigest { path: 0, form: 0, portable: Some(digest), exact: None };
+        let schema = Some(Fingerprint::TABLES_SCHEMA);
+        Fingerprint { program: Some(release.into()), schema, explicit: None, fields: vec![field] }
+    }
+}
+
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct Record {
+    state: State,
+    pub(crate) release: Release,
+    was_confirmed: bool,
+}
+
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct Node {
+    pub(crate) release: Release,
+    pub(crate) standing: Standing,
+    pub(crate) state: State,
+    /// The markers for this incarnation that it has yet to apply.
+    pub(crate) markers: Vec<(Slot, Marker)>,
+    pub(crate) snapshot: State,
+    pub(crate) record: Option<Record>,
+    recorded_past: Option<(Slot, Past)>,
+    /// For the checker only: the last state that the replica has heard a majority confirm, and that
+    /// state as of its last record.
+    pub(crate) confirmed: Effects,
+    recorded_confirmed: Effects,
+}
+
+impl Node {
+    pub(crate) fn empty(subject: Subject, release: Release) -> Self {
+        Self {
+            release,
+            standing: Standing::new(subject, Findings::default(), Slot::ZERO),
+            state: State::default(),
+            markers: Vec::new(),
+            snapshot: State::default(),
+            record: None,
+            recorded_past: None,
+            confirmed: Effects::new(),
+            recorded_confirmed: Effects::new(),
+        }
+    }
+
+    pub(crate) fn serves(&self) -> bool {
+        !self.standing.is_diverged() && !self.standing.is_unverified()
+    }
+
+    pub(crate) fn write_record(&mut self, commands: &[Slot]) {
+        if !self.standing.may_be_recorded() {
+            return;
+        }
+
+        let slot = commands[..self.state.effects.len()].last().copied().unwrap_or_default();
+        if slot > self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot) {
+            let state = State { slot, ..self.state.clone() };
+            let was_confirmed = self.standing.is_confirmed();
+            self.record = Some(Record { state, release: self.release, was_confirmed });
+        }
+        if self.standing.has_past_to_record(slot) {
+            self.write_past(slot);
+        }
+        self.recorded_confirmed.clone_from(&self.confirmed);
+    }
+
+    fn write_past(&mut self, slot: Slot) {
+        let past = self.standing.past().cloned();
+        self.standing.on_past_recorded(past.as_ref());
+        self.recorded_past = past.map(|past| (slot, past));
+    }
+
+    /// Returns whether the state may be stored.
+    pub(crate) fn write_snapshot(&mut self) -> bool {
+        let is_allowed = self.standing.replay_objection().is_none();
+        if is_allowed {
+            self.snapshot.clone_from(&self.state);
+        }
+        is_allowed
+    }
+
+    pub(crate) fn shut_down(&mut self, commands: &[Slot]) {
+        self.write_record(commands);
+        if self.standing.subject() == Subject::Tables {
+            self.write_snapshot();
+        }
+    }
+
+    /// Starts from the files, and replays as far as the earlier incarnation had applied.
+    pub(crate) fn start(&mut self, commands: &[Slot], release: Release) {
+        let applied = self.state.slot;
+        let findings = self.standing.findings.clone();
+        self.standing = Standing::new(self.standing.subject(), findings, self.snapshot.slot);
+        self.release = release;
+        self.state.clone_from(&self.snapshot);
+        self.markers.clear();
+        self.confirmed.clone_from(&self.recorded_confirmed);
+
+        let expected = self.record.as_ref().filter(|record| {
+            self.standing.on_record_found(RecordHead {
+                slot: record.state.slot,
+                was_confirmed: record.was_confirmed,
+                is_of_other_program: record.release != release,
+            })
+        });
+        if let Some((slot, past)) = self.recorded_past.clone() {
+            self.standing.on_past_found(slot, past);
+        }
+
+        self.state.advance(commands, applied, release);
+        if let Some(record) = expected {
+            let is_same = self.state.effects.starts_with(&record.state.effects);
+            let replayed = if is_same { Replayed::Same } else { Replayed::Changed(String::new()) };
+            self.standing.on_replayed(replayed);
+        }
+    }
+
+    pub(crate) fn restore(&mut self, state: State) {
+        self.standing.on_restored(state.slot);
+        self.write_past(Slot::ZERO);
+        self.markers.retain(|(slot, _)| *slot > state.slot);
+        self.snapshot.clone_from(&state);
+        self.state = state;
+        self.confirmed.clear();
+        self.recorded_confirmed.clear();
+    }
+
+    /// Drops the wording of the findings, so that worlds which differ only in it count as one.
+    pub(crate) fn forget_messages(&mut self) {
+        self.standing.findings.alarm = None;
+        self.standing.findings.diverged.iter_mut().for_each(String::clear);
+    }
+}

@@ -1,0 +1,300 @@
+//! A group of three voters and a joiner, and the steps that it can take.
+//!
+//! The log is agreed, because the core has a model of its own. A replica that is left out of an audit
+//! stands for one that is down, cut off or slow.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use paxos_core::ids::{ReplicaId, Slot};
+
+use crate::node::{Effects, Node, Release, State};
+use crate::round::Round;
+use crate::rules::Subject;
+
+const JOINER: ReplicaId = ReplicaId::new(4);
+/// Each command and each audit has this many slots, so that different orders lead to equal worlds.
+const SLOTS_PER_STEP: u64 = 100;
+
+/// What goes wrong during an audit.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Fault {
+    /// The leader's frames do not reach this replica.
+    LostFrames(ReplicaId),
+    /// This replica applies the verdict only at its next audit.
+    Late(ReplicaId),
+    FailedCopies,
+}
+
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Step {
+    Command,
+    Audit(Vec<ReplicaId>, Option<Fault>),
+    /// The replica applies the commands that it lacks, and records its state.
+    Record(ReplicaId),
+    Restart {
+        id: ReplicaId,
+        release: Release,
+        is_clean: bool,
+    },
+    /// The replicas that are not behind make snapshots, and trim their logs.
+    Trim,
+    LoseDisk(ReplicaId),
+    /// The joiner is added, as an observer or in the place of the lost voter.
+    Join {
+        release: Release,
+        replaces: bool,
+    },
+    /// The lost voter is removed, and the joiner gets its vote.
+    Remove,
+    KeepState(ReplicaId),
+}
+
+/// A number of steps of each kind.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub(crate) struct Counts {
+    pub(crate) steps: u8,
+    pub(crate) commands: u8,
+    pub(crate) audits: u8,
+    pub(crate) faults: u8,
+    pub(crate) records: u8,
+    pub(crate) restarts: u8,
+    pub(crate) trims: u8,
+    pub(crate) lost_disks: u8,
+    pub(crate) joins: u8,
+    pub(crate) choices: u8,
+}
+
+impl Counts {
+    /// Returns `None` if no step of this kind is left.
+    fn spend(&mut self, step: &Step) -> Option<()> {
+        let has_fault = matches!(step, Step::Audit(_, Some(_)));
+        self.steps = self.steps.checked_sub(1)?;
+        self.faults = self.faults.checked_sub(has_fault.into())?;
+        let count = match step {
+            Step::Command => &mut self.commands,
+            Step::Audit(..) => &mut self.audits,
+            Step::Record(_) => &mut self.records,
+            Step::Restart { .. } => &mut self.restarts,
+            Step::Trim => &mut self.trims,
+            Step::LoseDisk(_) => &mut self.lost_disks,
+            Step::Join { .. } => &mut self.joins,
+            Step::KeepState(_) => &mut self.choices,
+            Step::Remove => return Some(()),
+        };
+        *count = count.checked_sub(1)?;
+        Some(())
+    }
+}
+
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct World {
+    pub(crate) subject: Subject,
+    /// The replicas that have their disks.
+    pub(crate) nodes: BTreeMap<ReplicaId, Arc<Node>>,
+    pub(crate) voters: Vec<ReplicaId>,
+    /// The slot of each command.
+    commands: Vec<Slot>,
+    pub(crate) end: Slot,
+    pub(crate) trimmed: Slot,
+    pub(crate) left: Counts,
+    /// For the checker only: the states that an operator has chosen, and what has gone wrong.
+    chosen: Vec<Effects>,
+    pub(crate) has_replaced_confirmed_state: bool,
+    pub(crate) has_kept_two_states: bool,
+}
+
+impl World {
+    /// Returns voters that have confirmed and recorded one command, and have yet to apply a second.
+    pub(crate) fn new(subject: Subject, releases: [Release; 3], left: Counts) -> Self {
+        let voters = [1, 2, 3].map(ReplicaId::new);
+        let nodes = releases.map(|release| Arc::new(Node::empty(subject, release)));
+        let mut world = Self {
+            subject,
+            nodes: voters.into_iter().zip(nodes).collect(),
+            voters: voters.to_vec(),
+            commands: Vec::new(),
+            end: Slot::ZERO,
+            trimmed: Slot::ZERO,
+            left,
+            chosen: Vec::new(),
+            has_replaced_confirmed_state: false,
+            has_kept_two_states: false,
+        };
+
+        let first = [Step::Command, Step::Audit(voters.to_vec(), None)];
+        for step in first.into_iter().chain(voters.map(Step::Record)).chain([Step::Command]) {
+            world.take(&step).expect("a healthy group can take these steps");
+        }
+        world
+    }
+
+    pub(crate) fn node(&mut self, id: ReplicaId) -> &mut Node {
+        self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk")
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = ReplicaId> {
+        self.nodes.keys().copied().chain(self.lost_voter())
+    }
+
+    fn lost_voter(&self) -> Option<ReplicaId> {
+        self.voters.iter().copied().find(|id| !self.nodes.contains_key(id))
+    }
+
+    /// Returns whether a replica needs a snapshot to catch up.
+    pub(crate) fn is_behind(&self, id: ReplicaId) -> bool {
+        self.nodes[&id].state.slot < self.trimmed
+    }
+
+    pub(crate) fn is_quorum(&self, ids: &[ReplicaId]) -> bool {
+        ids.iter().filter(|id| self.voters.contains(id)).count() * 2 > self.voters.len()
+    }
+
+    /// Hashes all that an audit of these replicas depends on.
+    pub(crate) fn hash_of(&self, ids: &[ReplicaId]) -> u64 {
+        let nodes = self.members().map(|id| (id, ids.contains(&id).then(|| &self.nodes[&id])));
+        let nodes: Vec<_> = nodes.collect();
+        let facts = (nodes, &self.voters, &self.commands, self.trimmed, &self.chosen);
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(facts)
+    }
+
+    /// Returns each set of replicas that is not empty.
+    pub(crate) fn subsets(&self) -> impl Iterator<Item = Vec<ReplicaId>> {
+        (1..1_usize << self.nodes.len()).map(|mask| {
+            let ids = self.nodes.keys().enumerate();
+            ids.filter(|(bit, _)| (mask >> bit) & 1 == 1).map(|(_, id)| *id).collect()
+        })
+    }
+
+    pub(crate) fn list_steps(&self, steps: &mut Vec<Step>) {
+        steps.extend([Step::Command, Step::Trim, Step::Remove]);
+        for running in self.subsets() {
+            let faults = running.iter().flat_map(|id| [Fault::LostFrames(*id), Fault::Late(*id)]);
+            let faults = faults.chain([Fault::FailedCopies]).map(Some).chain([None]);
+            steps.extend(faults.map(|fault| Step::Audit(running.clone(), fault)));
+        }
+        for &id in self.nodes.keys() {
+            steps.extend([Step::Record(id), Step::KeepState(id)]);
+        }
+        steps.extend(self.voters.iter().copied().map(Step::LoseDisk));
+        for (release, flag) in [(0, false), (0, true), (1, false), (1, true)] {
+            steps.push(Step::Join { release, replaces: flag });
+            steps.extend(self.nodes.keys().map(|&id| Step::Restart {
+                id,
+                release,
+                is_clean: flag,
+            }));
+        }
+    }
+
+    /// Returns `None` if the step is over the bounds, impossible or without effect.
+    pub(crate) fn after(&self, step: &Step) -> Option<Self> {
+        let mut left = self.left;
+        left.spend(step)?;
+        let mut next = self.clone();
+        next.take(step)?;
+
+        let mut without = self.clone();
+        if let Step::Audit(running, Some(_)) = step {
+            without.take(&Step::Audit(running.clone(), None))?;
+        }
+        (next != without).then_some(Self { left, ..next })
+    }
+
+    pub(crate) fn take(&mut self, step: &Step) -> Option<()> {
+        let end = Slot::new(self.end.number() + SLOTS_PER_STEP);
+        match *step {
+            Step::Command => {
+                self.end = end;
+                self.commands.push(end);
+            }
+            Step::Audit(ref running, fault) => self.audit(running, fault, end)?,
+            Step::Record(id) => {
+                if !self.is_behind(id) && self.nodes[&id].markers.is_empty() {
+                    self.advance(id, self.end);
+                }
+                self.nodes.get_mut(&id).map(Arc::make_mut)?.write_record(&self.commands);
+            }
+            Step::Restart { id, release, is_clean } => {
+                let node = self.nodes.get_mut(&id).map(Arc::make_mut)?;
+                if is_clean {
+                    node.shut_down(&self.commands);
+                }
+                node.start(&self.commands, release);
+            }
+            Step::Trim => {
+                let current = self.nodes.iter_mut().filter(|(_, node)| node.state.slot == self.end);
+                let ids =
+                    current.map(|(id, node)| Arc::make_mut(node).write_snapshot().then_some(*id));
+                let ids = ids.collect::<Option<Vec<_>>>()?;
+                self.trimmed = self.is_quorum(&ids).then_some(self.end)?;
+            }
+            Step::LoseDisk(id) => drop(self.nodes.remove(&id)),
+            Step::Join { release, replaces } => {
+                self.nodes.insert(JOINER, Arc::new(Node::empty(self.subject, release)));
+                if replaces {
+                    self.take(&Step::Remove)?;
+                }
+            }
+            Step::Remove => {
+                self.lost_voter()?;
+                self.voters = self.nodes.keys().copied().collect();
+            }
+            Step::KeepState(id) => {
+                let node = self.nodes.get_mut(&id).map(Arc::make_mut)?;
+                self.chosen.push(node.standing.choose().then(|| node.state.effects.clone())?);
+            }
+        }
+        Some(())
+    }
+
+    fn audit(&mut self, running: &[ReplicaId], fault: Option<Fault>, end: Slot) -> Option<()> {
+        Round::run(self, running, fault)?;
+        let last = self.end;
+        for id in running {
+            let node = self.node(*id);
+            node.forget_messages();
+            if node.state.slot == last {
+                node.state.slot = end;
+            }
+        }
+        self.end = end;
+
+        let serving = self.nodes.values().filter(|node| node.state.slot == end && node.serves());
+        let states: Vec<_> = serving.map(|node| &node.state).collect();
+        self.has_kept_two_states |= states.iter().any(|state| *state != states[0]);
+        Some(())
+    }
+
+    pub(crate) fn advance(&mut self, id: ReplicaId, slot: Slot) {
+        let node = self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk");
+        node.state.advance(&self.commands, slot, node.release);
+    }
+
+    /// Returns the digest of a replay from a confirmed snapshot, or from the initial state.
+    pub(crate) fn replay_from_agreed_state(&self, id: ReplicaId) -> Option<u64> {
+        let node = &self.nodes[&id];
+        let is_agreed =
+            node.standing.is_confirmed() && node.confirmed.starts_with(&node.snapshot.effects);
+        let initial = (self.trimmed == Slot::ZERO).then(State::default);
+        let mut state = is_agreed.then(|| node.snapshot.clone()).or(initial)?;
+        state.advance(&self.commands, node.state.slot, node.release);
+        Some(state.fingerprint(node.release).digest())
+    }
+
+    pub(crate) fn note_confirmed(&mut self, id: ReplicaId) {
+        let node = self.node(id);
+        node.confirmed.clone_from(&node.state.effects);
+    }
+
+    pub(crate) fn repair(&mut self, id: ReplicaId, state: State) {
+        let descends = |past: &Effects| state.effects.starts_with(past);
+        let is_allowed = descends(&self.nodes[&id].confirmed) || self.chosen.iter().any(descends);
+        self.has_replaced_confirmed_state |= !is_allowed;
+
+        let node = self.node(id);
+        node.restore(state);
+        node.standing.on_repaired();
+    }
+}

@@ -70,6 +70,7 @@ pub(crate) struct SharedAudit {
     pub(crate) subject: Subject,
     dir: AuditDir,
     problems: Problems,
+    /// Locked before the node's problems and its published status.
     audit: Mutex<Audit>,
     /// The findings on disk. Locked while they are written, and before `audit`.
     stored: Mutex<Findings>,

@@ -42,8 +42,8 @@ pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
     };
     if timeout(VERDICT_TIMEOUT, verdict).await.is_err() {
         return failed(
-            "no verdict has kept this state yet: that needs a leader, so start a quorum of the \
-             voters; the choice stands until this node restarts",
+            "no verdict has kept this state yet: that needs a leader, and that no other replica \
+             has a field which this one dropped; the choice stands until this node restarts",
         );
     }
 

@@ -145,7 +145,12 @@ impl Driver {
             AuditEvent::Recorded { pause } => self.on_recorded(pause, now),
             AuditEvent::Image(image) => self.repair.offer(image),
             AuditEvent::Repair { above, source, snapshot_tx } => {
-                if let Some(peer_timeout) = self.read_audit(|audit| audit.peer_timeout(self)) {
+                let patience = |audit: &Audit| {
+                    source
+                        .is_none_or(|id| audit.accepts_source(self, id))
+                        .then(|| audit.peer_timeout(self))
+                };
+                if let Some(peer_timeout) = self.read_audit(patience).flatten() {
                     self.begin_repair(above, source, snapshot_tx, peer_timeout, now);
                 }
             }

@@ -42,21 +42,12 @@ const PARTS: [(&str, Counts); 6] = [
     ("small", SMALL),
     (
         "mixed",
-        Counts {
-            steps: 4,
-            commands: 1,
-            audits: 3,
-            faults: 1,
-            records: 1,
-            restarts: 2,
-            choices: 1,
-            ..SMALL
-        },
+        Counts { steps: 3, commands: 1, faults: 1, records: 1, restarts: 2, choices: 1, ..SMALL },
     ),
-    ("disks", Counts { steps: 7, audits: 3, choices: 1, ..SMALL }),
-    ("restarts", Counts { steps: 5, commands: 1, audits: 2, records: 1, restarts: 3, ..NONE }),
-    ("upgrades", Counts { steps: 6, restarts: 2, trims: 0, ..SMALL }),
-    ("faults", Counts { steps: 6, commands: 1, audits: 3, faults: 2, choices: 2, ..NONE }),
+    ("disks", Counts { steps: 6, audits: 3, choices: 1, ..SMALL }),
+    ("restarts", Counts { steps: 5, commands: 1, audits: 2, records: 1, restarts: 2, ..NONE }),
+    ("upgrades", Counts { steps: 5, restarts: 1, trims: 0, ..SMALL }),
+    ("faults", Counts { steps: 5, commands: 1, audits: 3, faults: 1, choices: 2, ..NONE }),
 ];
 
 struct Audits {

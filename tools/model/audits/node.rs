@@ -1,6 +1,6 @@
 //! One replica: its real [`Standing`], with a model of its state machine and its files.
 
-use paxos_core::ids::Slot;
+use paxos_core::ids::{Incarnation, Slot};
 
 use crate::rules::{
     FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Standing, Subject,
@@ -28,6 +28,10 @@ impl State {
         self.slot = self.slot.max(slot);
     }
 
+    pub(crate) fn last_command(&self, commands: &[Slot]) -> Slot {
+        commands[..self.effects.len()].last().copied().unwrap_or_default()
+    }
+
     pub(crate) fn fingerprint(&self, release: Release) -> Fingerprint {
         let digest = self.effects.iter().fold(1, |digest, effect| digest * 2 + u64::from(*effect));
         let field = FieldDigest { path: 0, form: 0, portable: Some(digest), exact: None };
@@ -46,6 +50,7 @@ pub(crate) struct Record {
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Node {
     pub(crate) release: Release,
+    pub(crate) incarnation: Incarnation,
     pub(crate) standing: Standing,
     pub(crate) state: State,
     /// The markers for this incarnation that it has yet to apply.
@@ -63,6 +68,7 @@ impl Node {
     pub(crate) fn empty(subject: Subject, release: Release) -> Self {
         Self {
             release,
+            incarnation: Incarnation::first(0),
             standing: Standing::new(subject, Findings::default(), Slot::ZERO),
             state: State::default(),
             markers: Vec::new(),
@@ -83,7 +89,7 @@ impl Node {
             return;
         }
 
-        let slot = commands[..self.state.effects.len()].last().copied().unwrap_or_default();
+        let slot = self.state.last_command(commands);
         if slot > self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot) {
             let state = State { slot, ..self.state.clone() };
             let was_confirmed = self.standing.is_confirmed();
@@ -123,6 +129,7 @@ impl Node {
         let findings = self.standing.findings.clone();
         self.standing = Standing::new(self.standing.subject(), findings, self.snapshot.slot);
         self.release = release;
+        self.incarnation = self.incarnation.following(0);
         self.state.clone_from(&self.snapshot);
         self.markers.clear();
         self.confirmed.clone_from(&self.recorded_confirmed);

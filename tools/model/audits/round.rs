@@ -14,29 +14,29 @@ use crate::rules::{
 };
 use crate::world::{Fault, World};
 
-/// A restart drops the markers of its node, so all incarnations can share a name.
-const INCARNATION: Incarnation = Incarnation::first(0);
+/// A restart drops the markers of its node, so all incarnations can share this id.
 const CLIENT: ClientId = ClientId::new(0);
 /// Enough for three checks that time out, and their verdicts.
 const TICKS_MAX: usize = 16;
 const TICK: Duration = Duration::from_secs(1);
 
 /// What one replica knows of the others.
-struct View<'a> {
+struct View {
     id: ReplicaId,
     leader: ReplicaId,
     peers: Vec<ReplicaId>,
     voters: Vec<ReplicaId>,
-    running: &'a [ReplicaId],
+    incarnation: Incarnation,
+    running_peers: Vec<(ReplicaId, Incarnation)>,
 }
 
-impl Group for View<'_> {
+impl Group for View {
     fn id(&self) -> ReplicaId {
         self.id
     }
 
     fn incarnation(&self) -> Incarnation {
-        INCARNATION
+        self.incarnation
     }
 
     fn leader(&self) -> Option<Ballot> {
@@ -56,11 +56,11 @@ impl Group for View<'_> {
     }
 
     fn incarnations(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
-        self.peers.iter().map(|id| (*id, INCARNATION))
+        self.running_peers.iter().copied()
     }
 
     fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
-        self.incarnations().filter(|(id, _)| self.running.contains(id))
+        self.incarnations()
     }
 
     fn version(&self, _: ReplicaId) -> Option<Version> {
@@ -101,7 +101,7 @@ pub(crate) struct Round<'a> {
     running: &'a [ReplicaId],
     leader: ReplicaId,
     fault: Option<Fault>,
-    audits: BTreeMap<ReplicaId, (Audit, View<'a>)>,
+    audits: BTreeMap<ReplicaId, (Audit, View)>,
     now: Time,
 }
 
@@ -115,7 +115,17 @@ impl<'a> Round<'a> {
         let leader = running.iter().copied().find(|id| !world.is_behind(*id))?;
         let start = |&id: &ReplicaId| {
             let peers = world.members().filter(|peer| *peer != id).collect();
-            let view = View { id, leader, peers, voters: world.voters.clone(), running };
+            let others = running.iter().filter(|peer| **peer != id);
+            let running_peers = others.map(|peer| (*peer, world.nodes[peer].incarnation)).collect();
+            let incarnation = world.nodes[&id].incarnation;
+            let view = View {
+                id,
+                leader,
+                peers,
+                voters: world.voters.clone(),
+                incarnation,
+                running_peers,
+            };
             (id, (Audit::new(world.nodes[&id].standing.clone(), Budget::default(), false), view))
         };
         let audits = running.iter().map(start).collect();
@@ -147,6 +157,9 @@ impl<'a> Round<'a> {
             }
 
             has_verdict |= proposal.check > Slot::ZERO;
+            if has_verdict && self.fault == Some(Fault::LostVerdict) {
+                return;
+            }
             self.commit(proposal);
             let is_late = |id: &&ReplicaId| has_verdict && self.fault == Some(Fault::Late(**id));
             self.apply_log(self.running.iter().find(is_late).copied());
@@ -154,11 +167,7 @@ impl<'a> Round<'a> {
     }
 
     /// Gives one replica's audit an input, and delivers its frames.
-    fn drive<T>(
-        &mut self,
-        id: ReplicaId,
-        input: impl FnOnce(&mut Audit, &View<'a>, Time) -> T,
-    ) -> T {
+    fn drive<T>(&mut self, id: ReplicaId, input: impl FnOnce(&mut Audit, &View, Time) -> T) -> T {
         let (audit, view) = self.audits.get_mut(&id).expect("frames go to running replicas");
         let standing = &mut self.world.node(id).standing;
         core::mem::swap(&mut audit.standing, standing);
@@ -171,6 +180,7 @@ impl<'a> Round<'a> {
     }
 
     fn deliver(&mut self, id: ReplicaId, outputs: Vec<Output>) {
+        let from = (id, self.world.nodes[&id].incarnation);
         for output in outputs {
             match output {
                 // The world decides when a round begins.
@@ -180,9 +190,7 @@ impl<'a> Round<'a> {
                 Output::Send(to, ..)
                     if self.fault == Some(Fault::LostFrames(to)) && id == self.leader => {}
                 Output::Send(to, slot, frame) => {
-                    self.drive(to, |audit, view, _| {
-                        audit.on_frame(view, (id, INCARNATION), slot, frame)
-                    });
+                    self.drive(to, |audit, view, _| audit.on_frame(view, from, slot, frame));
                 }
                 Output::Confirmed(_) => self.world.note_confirmed(id),
             }
@@ -225,7 +233,10 @@ impl<'a> Round<'a> {
             while !self.world.nodes[&id].markers.is_empty() {
                 let (slot, marker) = self.world.node(id).markers.remove(0);
                 self.world.advance(id, slot);
-                for task in self.world.node(id).standing.on_marker(CLIENT, slot, marker) {
+                let last_command = self.world.nodes[&id].state.last_command(&self.world.commands);
+                for task in
+                    self.world.node(id).standing.on_marker(CLIENT, slot, last_command, marker)
+                {
                     self.carry_out(id, slot, task);
                 }
             }
@@ -245,6 +256,7 @@ impl<'a> Round<'a> {
             Task::Repair(source) => {
                 if let Some(state) = self.offer(source, slot)
                     && self.fault != Some(Fault::FailedCopies)
+                    && self.drive(id, |audit, view, _| audit.accepts_source(view, source))
                 {
                     self.world.repair(id, state);
                 }

@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     LostFrames(ReplicaId),
     /// This replica applies the verdict only at its next audit.
     Late(ReplicaId),
+    /// The leader sends its notices, and fails before the verdict is chosen.
+    LostVerdict,
     FailedCopies,
 }
 
@@ -95,7 +97,7 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<ReplicaId, Arc<Node>>,
     pub(crate) voters: Vec<ReplicaId>,
     /// The slot of each command.
-    commands: Vec<Slot>,
+    pub(crate) commands: Vec<Slot>,
     pub(crate) end: Slot,
     pub(crate) trimmed: Slot,
     pub(crate) left: Counts,
@@ -171,7 +173,8 @@ impl World {
         steps.extend([Step::Command, Step::Trim, Step::Remove]);
         for running in self.subsets() {
             let faults = running.iter().flat_map(|id| [Fault::LostFrames(*id), Fault::Late(*id)]);
-            let faults = faults.chain([Fault::FailedCopies]).map(Some).chain([None]);
+            let faults =
+                faults.chain([Fault::LostVerdict, Fault::FailedCopies]).map(Some).chain([None]);
             steps.extend(faults.map(|fault| Step::Audit(running.clone(), fault)));
         }
         for &id in self.nodes.keys() {
@@ -263,7 +266,8 @@ impl World {
 
         let serving = self.nodes.values().filter(|node| node.state.slot == end && node.serves());
         let states: Vec<_> = serving.map(|node| &node.state).collect();
-        self.has_kept_two_states |= states.iter().any(|state| *state != states[0]);
+        let is_judged = fault != Some(Fault::LostVerdict);
+        self.has_kept_two_states |= is_judged && states.iter().any(|state| *state != states[0]);
         Some(())
     }
 

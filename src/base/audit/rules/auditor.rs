@@ -113,30 +113,61 @@ impl Check {
         outputs.extend(waiting.map(|id| Output::Send(id, self.slot, AuditFrame::Verified)));
     }
 
-    /// Gives each replica the past of the state that it has after the verdict. Rule H19.
-    fn send_pasts(&self, group: &impl Group, verdict: &Verdict, outputs: &mut Vec<Output>) {
-        let knows_pasts = |id| group.version(id).is_none_or(|version| version == Version::Pasts);
+    /// Gives each replica that is repaired from a confirmed state the past of that state.
+    fn pass_on_pasts(&self, group: &impl Group, verdict: &Verdict, outputs: &mut Vec<Output>) {
         for &Loser { id, source, .. } in &verdict.losers {
-            let source = source.map(|source| &self.reports[&source]);
-            if let Some(source) = source.filter(|own| own.served_through() > 0 && knows_pasts(id)) {
-                let frame = AuditFrame::PastOfSource(source.past.clone().unwrap_or_default());
+            if let Some(source) = source.map(|source| &self.reports[&source])
+                && source.served_through() > 0
+                && group.version(id) == Some(Version::Pasts)
+            {
+                let frame = AuditFrame::PastOfSource(source.past.clone());
                 outputs.push(Output::Send(id, self.slot, frame));
             }
         }
-        if !verdict.has_majority {
-            return;
+    }
+
+    /// Returns the past of the kept states, if the verdict confirms them. Rule H19.
+    fn confirmed_past(
+        &self,
+        verdict: &Verdict,
+        members: impl Iterator<Item = ReplicaId>,
+        lacks_reports: bool,
+    ) -> Option<Past> {
+        let kept = || verdict.kept.iter().map(|(id, _)| *id);
+        let reports = || kept().map(|id| &self.reports[&id]);
+        // A slow replica may be the only one whose state has served.
+        let may_be_replays = lacks_reports && reports().all(|own| own.served_through() == 0);
+        if !verdict.has_majority || may_be_replays {
+            return None;
         }
 
-        let kept = || verdict.kept.iter().map(|(id, _)| *id);
-        let mut past = Past::union(kept().filter_map(|id| self.reports[&id].past.as_ref()));
-        // The operator has given up the pasts of all other members.
-        let overrides = kept().any(|id| is_chosen(&self.reports[&id]));
-        for id in kept().chain(group.members().filter(|_| overrides)) {
-            past.add(id, self.slot);
+        let mut past = Past::union(reports().filter_map(|report| report.past.as_ref()));
+        if reports().any(is_chosen) {
+            // The operator has given up the pasts of all other members.
+            members.for_each(|id| past.add(id, self.slot));
         }
-        for id in kept() {
-            let frame = knows_pasts(id).then(|| AuditFrame::ConfirmedWithPast(past.clone()));
-            outputs.push(Output::Send(id, self.slot, frame.unwrap_or(AuditFrame::Confirmed)));
+
+        // A state that was confirmed before needs no new slot, which each replica would record.
+        let is_idle = reports().any(|report| report.is_idle && report.past.is_some());
+        let slot = if is_idle { Slot::new(past.latest()) } else { self.slot };
+        kept().for_each(|id| past.add(id, slot));
+        Some(past)
+    }
+
+    fn confirm(
+        &self,
+        group: &impl Group,
+        verdict: &Verdict,
+        past: &Past,
+        outputs: &mut Vec<Output>,
+    ) {
+        for &(id, _) in &verdict.kept {
+            let frame = match group.version(id) {
+                Some(Version::Pasts) => AuditFrame::ConfirmedWithPast(past.clone()),
+                Some(Version::Reports | Version::Evidence) => AuditFrame::Confirmed,
+                Some(Version::Unaudited) | None => continue,
+            };
+            outputs.push(Output::Send(id, self.slot, frame));
         }
     }
 }
@@ -192,6 +223,13 @@ impl Auditor {
                 past.retain(|id| group.members().any(|member| member == id));
             }
             check.reports.insert(from, report);
+
+            // A replica that has restarted may no longer have the state that it reported.
+            for (id, incarnation) in group.incarnations() {
+                if self.asked.get(&id) != Some(&incarnation) {
+                    check.reports.remove(&id);
+                }
+            }
         }
     }
 
@@ -305,7 +343,10 @@ impl Auditor {
             return;
         }
 
-        check.send_pasts(group, &verdict, outputs);
+        check.pass_on_pasts(group, &verdict, outputs);
+        if let Some(past) = check.confirmed_past(&verdict, group.members(), lacks_reports) {
+            check.confirm(group, &verdict, &past, outputs);
+        }
         // A leader whose peers have just gone has been compared with nothing.
         if self.subject == Subject::Tables && (reports.len() > 1 || lacks_reports) {
             check.verify(&verdict, outputs);
@@ -453,6 +494,41 @@ impl Auditor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the past that a check in slot 9 gives to two of three replicas with this report.
+    fn confirmed_past(report: &Report, lacks_reports: bool) -> Option<Past> {
+        let ids = [1, 2].map(ReplicaId::new);
+        let check = Check {
+            slot: Slot::new(9),
+            depth: Depth::Quick,
+            began: Time::ZERO,
+            is_partial: false,
+            has_verified: false,
+            reports: ids.map(|id| (id, report.clone())).into(),
+        };
+        let kept = ids.map(|id| (id, None)).to_vec();
+        let verdict = Verdict { kept, losers: Vec::new(), has_majority: true, impasse: None };
+        check.confirmed_past(&verdict, (1..=3).map(ReplicaId::new), lacks_reports)
+    }
+
+    #[test]
+    fn replays_are_not_confirmed_while_a_running_replica_has_yet_to_report() {
+        assert!(confirmed_past(&Report::default(), true).is_none());
+        assert!(confirmed_past(&Report::default(), false).is_some());
+        assert!(
+            confirmed_past(&Report { was_confirmed: true, ..Report::default() }, true).is_some()
+        );
+    }
+
+    #[test]
+    fn past_grows_only_after_a_command() {
+        let mut past = Past::default();
+        past.add(ReplicaId::new(1), Slot::new(5));
+        for (is_idle, latest) in [(true, 5), (false, 9)] {
+            let report = Report { past: Some(past.clone()), is_idle, ..Report::default() };
+            assert_eq!(confirmed_past(&report, false).as_ref().map(Past::latest), Some(latest));
+        }
+    }
 
     #[test]
     fn repairs_beyond_the_burst_wait_while_their_replicas_stay_withdrawn() {

@@ -169,6 +169,7 @@ impl Audit {
     }
 
     pub(crate) fn on_inspected(&mut self, group: &impl Group, inspected: Inspected, now: Time) {
+        self.standing.note_peers(group.incarnations());
         self.auditor.note_cost(&inspected, now);
         self.wait_at_least_until(now.after(self.peer_timeout(group) * 2));
         self.unsent = Some((inspected.slot, Box::new(inspected.report)));
@@ -230,6 +231,12 @@ impl Audit {
         if self.standing.is_diverged() && !group.awaits_repair() {
             self.request_check(group, slot);
         }
+    }
+
+    /// Returns whether a repair may begin. A source that has restarted since the check may have
+    /// replayed another state than the one that was kept. Rule H13.
+    pub(crate) fn accepts_source(&self, group: &impl Group, source: ReplicaId) -> bool {
+        !group.incarnations().any(|(id, now)| id == source && self.standing.has_restarted(id, now))
     }
 
     /// Returns whether a majority with another digest stops this replica, although audits compare

@@ -120,6 +120,7 @@ pub(crate) enum Provenance {
 
 /// A replica's answer to a check.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Report {
     /// `None` if the state cannot be hashed.
     pub(crate) fingerprint: Option<Fingerprint>,
@@ -141,6 +142,12 @@ pub(crate) struct Report {
     /// Whether the replica is suspended, and another had a confirmation that it lacks.
     #[serde(skip)]
     pub(crate) is_outranked: bool,
+    /// Whether the replica has applied no command since its last confirmation.
+    #[serde(skip)]
+    pub(crate) is_idle: bool,
+    /// Whether an earlier incarnation was suspended, and no verdict has followed. It is not sent.
+    #[serde(skip)]
+    pub(crate) started_suspended: bool,
 }
 
 impl Report {
@@ -195,12 +202,12 @@ pub(crate) enum AuditFrame {
     ReportOfTables(Box<Report>, Box<Evidence>, u64),
     /// The receiver's tables may serve.
     Verified,
-    /// With the report's `past` and `is_outranked`.
-    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, bool),
+    /// With the report's `past`, `is_outranked` and `is_idle`.
+    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, bool, bool),
     /// Like `Confirmed`, with the receiver's new past.
     ConfirmedWithPast(Past),
     /// The past that the receiver has once this check has repaired it.
-    PastOfSource(Past),
+    PastOfSource(Option<Past>),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -215,10 +222,16 @@ impl AuditFrame {
     pub(super) fn of_report(mut report: Box<Report>, subject: Subject, version: Version) -> Self {
         let evidence = Box::new(report.evidence.unwrap_or_default());
         let past = report.past.take();
-        let is_outranked = report.is_outranked;
-        let served_through = report.served_through();
+        let Report { is_outranked, is_idle, .. } = *report;
+        // Release 0.1.5 counts the other party to a dispute as serving, so a restart must not lose it.
+        let served_through = match report.served_through() {
+            1.. if report.started_suspended => Report::SERVING,
+            slot => slot,
+        };
         match (version, subject) {
-            (Version::Pasts, _) => Self::ReportWithPast(report, evidence, past, is_outranked),
+            (Version::Pasts, _) => {
+                Self::ReportWithPast(report, evidence, past, is_outranked, is_idle)
+            }
             (Version::Evidence, Subject::Tables) => {
                 Self::ReportOfTables(report, evidence, served_through)
             }
@@ -239,8 +252,8 @@ impl AuditFrame {
                 let was_confirmed = served_through == Report::SERVING && is_credible;
                 Some(Report { evidence: Some(*evidence), was_confirmed, ..*report })
             }
-            Self::ReportWithPast(report, evidence, past, is_outranked) => {
-                Some(Report { evidence: Some(*evidence), past, is_outranked, ..*report })
+            Self::ReportWithPast(report, evidence, past, is_outranked, is_idle) => {
+                Some(Report { evidence: Some(*evidence), past, is_outranked, is_idle, ..*report })
             }
             Self::Confirmed
             | Self::ConfirmedWithPast(_)
@@ -314,12 +327,18 @@ mod tests {
         let mut past = Past::default();
         past.add(ReplicaId::new(2), Slot::new(9));
         let with_past = |report, past| {
-            AuditFrame::ReportWithPast(Box::new(report), Box::new(evidence), Some(past), true)
+            AuditFrame::ReportWithPast(
+                Box::new(report),
+                Box::new(evidence),
+                Some(past),
+                true,
+                false,
+            )
         };
         let bytes = with_past(Report::default(), past.clone()).encode();
-        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1]);
+        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1, 0]);
         assert_eq!(AuditFrame::ConfirmedWithPast(past.clone()).encode(), [8, 1, 2, 9]);
-        assert_eq!(AuditFrame::PastOfSource(past.clone()).encode(), [9, 1, 2, 9]);
+        assert_eq!(AuditFrame::PastOfSource(Some(past.clone())).encode(), [9, 1, 1, 2, 9]);
 
         for id in 60_000..61_000 {
             past.add(ReplicaId::new(id), Slot::new(u64::MAX));

@@ -5,7 +5,7 @@
 //! - A verdict or a notice applies only to the state that was reported for its check.
 //! - The past is that of the current state, or of the recorded one if the replay has changed it.
 
-use paxos_core::ids::{ClientId, ReplicaId, Slot};
+use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::verdict::Impasse;
@@ -111,15 +111,23 @@ pub(crate) enum Task {
     Repair(ReplicaId),
 }
 
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+struct Source {
+    past: Option<Past>,
+}
+
 /// The last check, unless a snapshot was restored since.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 struct Answer {
     slot: Slot,
+    last_command: Slot,
     /// The path of each reported field, once the state is hashed.
     paths: Option<Vec<String>>,
+    /// The peers that ran when the report was made.
+    peers: Vec<(ReplicaId, Incarnation)>,
     has_dropped_field: bool,
-    /// Whether the report said that an operator has chosen the state.
-    was_chosen: bool,
+    /// Whether an operator's choice outlasts a verdict that keeps the state.
+    keeps_choice: bool,
 }
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
@@ -135,11 +143,14 @@ pub(crate) struct Standing {
     /// `None` if it is unknown, as after a confirmation by a leader that keeps no pasts.
     past: Option<Past>,
     has_unrecorded_past: bool,
-    /// The past of the state that the last check may repair this one with.
-    past_of_source: Option<Past>,
+    /// The confirmed state that the last check may repair this one with.
+    source: Option<Source>,
     /// Whether a majority has kept the state since it was started or copied.
     is_confirmed: bool,
+    /// The last command of the state that this incarnation last heard confirmed.
+    confirmed_command: Option<Slot>,
     is_unverified: bool,
+    started_suspended: bool,
     answer: Option<Answer>,
     impasse: Option<Impasse>,
     choice: Choice,
@@ -149,7 +160,8 @@ impl Standing {
     /// Starts an incarnation whose stored state includes `restored`.
     pub(crate) fn new(subject: Subject, findings: Findings, restored: Slot) -> Self {
         let is_unverified = subject == Subject::Tables;
-        Self { subject, findings, restored, is_unverified, ..Self::default() }
+        let started_suspended = findings.is_suspended;
+        Self { subject, findings, restored, is_unverified, started_suspended, ..Self::default() }
     }
 
     /// Takes the record of an earlier incarnation. Returns whether the replay must reproduce it.
@@ -170,7 +182,7 @@ impl Standing {
         if slot <= self.restored || is_checked {
             self.past = Some(past);
         } else {
-            self.set_past(Some(Past::default()));
+            self.has_unrecorded_past = true;
         }
     }
 
@@ -294,10 +306,18 @@ impl Standing {
     }
 
     /// Handles a marker in `slot`, on the incarnation whose client id is `own`. Rule H9.
-    pub(crate) fn on_marker(&mut self, own: ClientId, slot: Slot, marker: Marker) -> Vec<Task> {
+    pub(crate) fn on_marker(
+        &mut self,
+        own: ClientId,
+        slot: Slot,
+        last_command: Slot,
+        marker: Marker,
+    ) -> Vec<Task> {
         match marker.action {
             _ if marker.to != own => Vec::new(),
-            Action::Check(depth) => vec![Task::Inspect(depth, Box::new(self.begin_check(slot)))],
+            Action::Check(depth) => {
+                vec![Task::Inspect(depth, Box::new(self.begin_check(slot, last_command)))]
+            }
             _ if !self.has_reported(marker.check) => Vec::new(),
             Action::Keep => self.resume(),
             Action::KeepAsComplete => {
@@ -324,10 +344,11 @@ impl Standing {
         }
     }
 
-    fn begin_check(&mut self, slot: Slot) -> Report {
+    fn begin_check(&mut self, slot: Slot, last_command: Slot) -> Report {
         let is_chosen = self.choice == Choice::Holds;
-        self.answer = Some(Answer { slot, was_chosen: is_chosen, ..Answer::default() });
-        self.past_of_source = None;
+        self.answer =
+            Some(Answer { slot, last_command, keeps_choice: is_chosen, ..Answer::default() });
+        self.source = None;
 
         let Findings { provenance, mixed_since, is_suspended, is_outranked, .. } = self.findings;
         let is_upgraded = self.is_upgraded;
@@ -348,6 +369,8 @@ impl Standing {
             evidence: Some(evidence),
             past: self.past.clone(),
             is_outranked,
+            is_idle: self.confirmed_command == Some(last_command),
+            started_suspended: self.started_suspended,
         }
     }
 
@@ -356,6 +379,18 @@ impl Standing {
         if let Some(answer) = self.answer.as_mut().filter(|answer| answer.slot == slot) {
             answer.paths = Some(paths);
         }
+    }
+
+    pub(super) fn note_peers(&mut self, peers: impl Iterator<Item = (ReplicaId, Incarnation)>) {
+        if let Some(answer) = &mut self.answer {
+            answer.peers = peers.collect();
+        }
+    }
+
+    /// Returns whether a peer ran as another incarnation at the last report.
+    pub(super) fn has_restarted(&self, peer: ReplicaId, incarnation: Incarnation) -> bool {
+        let mut peers = self.answer.iter().flat_map(|answer| &answer.peers);
+        peers.any(|(id, earlier)| *id == peer && *earlier != incarnation)
     }
 
     fn has_reported(&self, slot: Slot) -> bool {
@@ -374,8 +409,8 @@ impl Standing {
         self.end_dispute();
         self.findings.diverged = None;
         self.verify();
-        // A choice that this verdict did not need must not decide a later one.
-        if !self.answer.as_ref().is_some_and(|answer| answer.was_chosen) {
+        // A choice that is no longer needed must not decide a later dispute.
+        if !self.answer.as_ref().is_some_and(|answer| answer.keeps_choice) {
             self.end_choice(Choice::None);
         }
         vec![Task::Store]
@@ -384,6 +419,7 @@ impl Standing {
     fn end_dispute(&mut self) {
         self.findings.is_suspended = false;
         self.findings.is_outranked = false;
+        self.started_suspended = false;
         self.impasse = None;
     }
 
@@ -449,6 +485,7 @@ impl Standing {
         self.restored = slot;
         self.answer = None;
         self.is_confirmed = false;
+        self.confirmed_command = None;
         self.is_unverified = self.subject == Subject::Tables;
         self.set_past(Some(Past::default()));
         self.end_choice(Choice::Overruled);
@@ -458,25 +495,32 @@ impl Standing {
 
     /// Notes that the snapshot of the last [`Standing::on_restored`] was that of a [`Task::Repair`].
     pub(crate) fn on_repaired(&mut self) {
-        if let Some(past) = self.past_of_source.take() {
+        if let Some(Source { past }) = self.source.take() {
             self.is_confirmed = true;
-            self.set_past(Some(past));
+            self.set_past(past);
         }
         self.resume();
     }
 
-    pub(super) fn on_past_of_source(&mut self, slot: Slot, past: Past) {
+    pub(super) fn on_past_of_source(&mut self, slot: Slot, past: Option<Past>) {
         if self.has_reported(slot) {
-            self.past_of_source = Some(past);
+            self.source = Some(Source { past });
         }
     }
 
     pub(super) fn on_confirmed(&mut self, slot: Slot, past: Option<Past>) {
-        if self.has_reported(slot) {
-            self.is_confirmed = true;
+        let Some(answer) = self.answer.as_mut().filter(|answer| answer.slot == slot) else {
+            return;
+        };
+        answer.keeps_choice = false;
+        self.confirmed_command = Some(answer.last_command);
+        self.is_confirmed = true;
+        self.set_past(past);
+        self.verify();
+
+        // Otherwise the verdict ends the choice, unless it is lost with its leader.
+        if !self.is_diverged() {
             self.end_choice(Choice::None);
-            self.set_past(past);
-            self.verify();
         }
     }
 
@@ -518,3 +562,6 @@ impl Standing {
         self.has_unrecorded_past = self.past() != past;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -247,9 +247,9 @@ impl Verdict {
     pub(crate) fn of(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Self {
         let ranked = rank(reports, electorate);
         let mut kept = kept_on_evidence(&ranked, electorate);
-        if kept.is_empty()
-            && let Some(chosen) = ranked.iter().find(|one| one.is_chosen())
-        {
+        // A choice ends a dispute, and holds once clients may have seen its state.
+        let is_decisive = |one: &&Candidate<'_>| kept.is_empty() || !one.report.is_diverged;
+        if let Some(chosen) = ranked.iter().filter(|one| one.is_chosen(&ranked)).find(is_decisive) {
             kept = kept_beside(chosen, &ranked);
         }
         if kept.is_empty() {
@@ -282,8 +282,10 @@ impl Verdict {
 }
 
 impl Candidate<'_> {
-    fn is_chosen(&self) -> bool {
-        self.evidence.is_chosen && self.evidence.changed_at.is_none()
+    /// Returns whether an operator has chosen this state, and it could repair the others.
+    fn is_chosen(&self, all: &[Self]) -> bool {
+        let drops_field = self.is_lossy && all.iter().any(|other| !other.is_lossy);
+        self.evidence.is_chosen && self.evidence.changed_at.is_none() && !drops_field
     }
 
     /// Returns whether the state gives way to one that includes its past, whatever their numbers. An

@@ -130,8 +130,9 @@ impl<M: StateMachine> Applier<M> {
             }
 
             auditee.note_ignored_fields(&self.inbox.shared);
+            let last_command = auditee.records.recorder.state().slot();
             let tasks = auditee.audit.change(|standing| {
-                let tasks = standing.on_marker(self.client, self.applied, marker);
+                let tasks = standing.on_marker(self.client, self.applied, last_command, marker);
                 // Requests must see this before they see the lost verdict.
                 let is_repairing = tasks.iter().any(|task| matches!(task, Task::Repair(_)));
                 self.inbox.shared.is_repairing.store(is_repairing, Ordering::Release);
@@ -257,16 +258,21 @@ impl<M: StateMachine> Applier<M> {
         self.store_standing_or_warn().await;
     }
 
+    /// Call it before a snapshot is restored, because a restart would already begin from that one.
+    pub(super) async fn forget_past(&mut self) {
+        let Some(auditee) = &self.auditee else { return };
+        let forgetting = Arc::clone(&auditee.records.recorder).forget_past();
+        if let Err(error) = flatten(self.inbox.drive(forgetting).await) {
+            tracing::warn!(%error, "cannot record that the state was replaced");
+        }
+    }
+
     /// Records that the state now comes from a peer's snapshot.
     pub(super) async fn note_restored(&mut self) {
         self.forget_replay();
         let Some(auditee) = &mut self.auditee else { return };
         auditee.note_ignored_fields(&self.inbox.shared);
         auditee.audit.change(|standing| standing.on_restored(self.applied));
-        let forgetting = Arc::clone(&auditee.records.recorder).forget_past();
-        if let Err(error) = flatten(self.inbox.drive(forgetting).await) {
-            tracing::warn!(%error, "cannot record that the state was replaced");
-        }
         self.store_standing_or_warn().await;
     }
 

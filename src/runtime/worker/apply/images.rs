@@ -81,6 +81,7 @@ impl<M: StateMachine> Applier<M> {
     ) -> Result<(), StopReason> {
         let slot = meta.slot;
         if slot > self.applied {
+            self.forget_past().await;
             self.await_sync().await?;
             let is_incomplete = self.inbox.shared.is_incomplete();
             if is_incomplete && slot > self.included {

@@ -44,6 +44,7 @@ impl<M: StateMachine> Applier<M> {
         let slot = meta.slot;
         assert!(slot >= self.applied, "a repair never moves the state back");
         if slot == self.applied {
+            self.forget_past().await;
             // No slot is skipped, so the sessions and the waiting clients stay as they are.
             let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();

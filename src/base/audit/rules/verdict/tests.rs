@@ -240,3 +240,15 @@ fn changed_replay_is_not_repaired_from_a_replica_that_missed_its_confirmation() 
     assert!(kept(3, &[changed.clone(), serving(1)]).is_empty());
     assert_eq!(kept(3, &[changed, serving(5)]), [2]);
 }
+
+#[test]
+fn chosen_state_that_serves_is_not_outvoted() {
+    let chosen = with(Evidence { is_chosen: true, ..Evidence::default() }, state(&[1]));
+    assert_eq!(kept(3, &[chosen, state(&[2]), state(&[2])]), [1]);
+}
+
+#[test]
+fn lossy_state_cannot_be_chosen_over_a_complete_one() {
+    let chosen = Evidence { is_suspended: true, is_chosen: true, ..Evidence::default() };
+    assert!(kept(5, &[with(chosen, lossy(&[1])), state(&[2]), state(&[3])]).is_empty());
+}

@@ -37,7 +37,7 @@ impl Patch {
         tracing::warn!(
             file = %path.display(),
             offset = self.offset,
-            "repaired a damaged or torn block of the log from its parity; check the device"
+            "repaired a damaged or torn block of the log; check the device"
         );
         Ok(())
     }

@@ -9,13 +9,14 @@ use paxos_core::port::{Format, LoadRange, Recovered, Storage, StorageError};
 use paxos_core::value::Value;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::report::verify_on;
+use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::{SECTOR_LEN, SimFs};
 use paxos_storage::{Wal, WalOptions};
 
 use crate::support::images::{image, make, paths, read, store_of};
 use crate::support::{
-    DIR, GROUP, Open, accepted, ballot, batches_of, facts, format, newest_segment, open, small,
-    value,
+    DIR, GROUP, Open, accepted, ballot, batches_of, facts, format, newest_segment, open, scrub,
+    small, value,
 };
 
 const BLOCK_LEN: usize = 4096;
@@ -159,6 +160,70 @@ fn running_log_repairs_the_block_that_it_reads() {
 
         damage(&fs, &segments(&fs)[0], block * BLOCK_LEN, fault);
         assert!(wal.load(all_slots()).unwrap().values == expected, "block {block}");
+    }
+}
+
+#[test]
+fn scrub_restores_the_last_trailer_of_a_cut_a_sealed_and_an_open_segment() {
+    let fs = disk();
+    drop(run(&fs, 1, 100));
+    let (_storage, scrubber) = Scrubber::attach(run(&fs, 3, 15_000));
+    assert_eq!(scrub(&scrubber), []);
+
+    for path in segments(&fs) {
+        let intact = fs.contents(&path).unwrap();
+        let descriptor = intact.windows(8).rposition(|word| word == b"PAXOSPAR").unwrap();
+        let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        let assert_restored = |case: &str| {
+            let found = scrub(&scrubber);
+            let place = format!("{case} of {}: {found:?}", path.display());
+            assert!(
+                !found.is_empty() && found.iter().all(|it| *it == Outcome::Repaired),
+                "{place}"
+            );
+            assert!(fs.contents(&path).unwrap()[..end] == intact[..end], "{place}");
+            assert_eq!(scrub(&scrubber), [], "{place}");
+        };
+
+        for offset in (descriptor - 2 * BLOCK_LEN..=descriptor).step_by(SECTOR_LEN) {
+            fs.overwrite(&path, offset, &image(7, BLOCK_LEN.min(end - offset)));
+            assert_restored(&format!("noise at {offset}"));
+            fs.wear_out(&path, offset);
+            assert_restored(&format!("a read error at {offset}"));
+        }
+
+        let start = descriptor - BLOCK_LEN - 8;
+        fs.overwrite(&path, start, &image(7, end - start));
+        assert_restored("the whole trailer");
+    }
+}
+
+#[test]
+fn scrub_writes_no_trailer_where_an_earlier_release_wrote_none() {
+    let fs = SimFs::new();
+    drop(run(&fs, 1, 15_000));
+    drop(run(&fs, 3, 15_000));
+    fs.set_parity(true);
+
+    let (_storage, scrubber) = Scrubber::attach(run(&fs, 5, 100));
+    assert_eq!(scrub(&scrubber), []);
+}
+
+#[test]
+fn scrub_writes_no_trailer_over_records_that_were_added_during_its_pass() {
+    let fs = disk();
+    let (wal, recovered) = open_groups(&fs).unwrap();
+    let (mut storage, scrubber) = Scrubber::attach(wal);
+    let mut batches = batches_of(&recovered[0]);
+
+    for slot in 1..=20 {
+        let mut cursor = scrubber.step(None).unwrap().next;
+        storage.persist(vec![batches.batch(vec![accepted(slot, 1, value(slot, 15_000))])]).unwrap();
+        while cursor.is_some() {
+            let step = scrubber.step(cursor).unwrap();
+            assert_eq!(step.damage, None, "slot {slot}");
+            cursor = step.next;
+        }
     }
 }
 

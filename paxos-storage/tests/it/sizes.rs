@@ -11,12 +11,12 @@ use paxos_core::ids::{ClientId, GroupId, LogClock, RequestNumber, Slot};
 use paxos_core::port::{Format, LoadRange, Storage, StorageError};
 use paxos_core::sim::{Batches, Rng};
 use paxos_core::value::{Batch, Command, Value};
-use paxos_storage::scrub::Scrubber;
+use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::SimFs;
 use paxos_storage::{Wal, WalOptions};
 
 use crate::support::images::{image, make, paths, read, store_of};
-use crate::support::{DIR, GROUP, Open, accepted, batches_of, format, small};
+use crate::support::{DIR, GROUP, Open, accepted, batches_of, format, scrub, small};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -60,7 +60,6 @@ struct Subject {
     rng: Rng,
     values: [BTreeMap<u64, Value>; 2],
     last_slots: [u64; 2],
-    damaged: Vec<PathBuf>,
 }
 
 struct Running {
@@ -78,7 +77,6 @@ impl Subject {
             rng: Rng::new(seed),
             values: Default::default(),
             last_slots: [0; 2],
-            damaged: Vec::new(),
         }
     }
 
@@ -127,14 +125,10 @@ impl Subject {
         paths
     }
 
-    /// Spares those that were damaged before, because a segment's last trailer is not restored.
     fn damage_a_segment(&mut self) {
-        let mut segments = self.segments();
-        segments.retain(|path| !self.damaged.contains(path));
-
+        let segments = self.segments();
         let path = self.rng.pick(&segments);
         damage(&self.fs, path, &mut self.rng);
-        self.damaged.push(path.clone());
     }
 
     /// Compares every value with the model, and has the scrub verify every record.
@@ -149,16 +143,7 @@ impl Subject {
             assert!(loaded.values.iter().eq(values.values()), "{}: {group} differs", self.case);
         }
 
-        let mut cursor = None;
-        for _ in 0..10_000 {
-            let step = log.scrubber.step(cursor).expect(&self.case);
-            assert_eq!(step.damage, None, "{}", self.case);
-            cursor = step.next;
-            if cursor.is_none() {
-                return;
-            }
-        }
-        panic!("{}: the scrub does not end", self.case);
+        assert_eq!(scrub(&log.scrubber), [], "{}", self.case);
     }
 
     /// Stops the log in order or by a power loss, damages a block, and starts it again.
@@ -169,7 +154,10 @@ impl Subject {
         drop(log);
         self.damage_a_segment();
 
+        // A start repairs the records, and leaves the last trailers to the scrub.
         let mut log = self.start();
+        let found = scrub(&log.scrubber);
+        assert!(matches!(found[..], [] | [Outcome::Repaired]), "{}: {found:?}", self.case);
         self.check(&mut log);
         log
     }

@@ -15,6 +15,7 @@ use paxos_core::message::Origin;
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, Storage, StorageError};
 use paxos_core::sim::Batches;
 use paxos_core::value::{Batch, Command, Value};
+use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
 
@@ -187,3 +188,18 @@ pub(crate) const OPS: [SimOp; 7] = [
     SimOp::Remove,
     SimOp::SyncDir,
 ];
+
+/// Scrubs the whole log, and returns what became of the damage that it found.
+pub(crate) fn scrub(scrubber: &Scrubber<SimFs>) -> Vec<Outcome> {
+    let mut found = Vec::new();
+    let mut cursor = None;
+    for _ in 0..10_000 {
+        let step = scrubber.step(cursor).expect("the log runs");
+        found.extend(step.damage.map(|(_, outcome)| outcome));
+        cursor = step.next;
+        if cursor.is_none() {
+            return found;
+        }
+    }
+    panic!("the scrub does not end");
+}

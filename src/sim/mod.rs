@@ -90,12 +90,12 @@ pub use paxos_core::sim::{
 #[cfg(feature = "wal")]
 pub use paxos_storage::sim::SimWal;
 
-#[cfg(feature = "service")]
-#[doc(hidden)]
-pub use self::script::run_script;
 pub use self::simulation::{Failure, Report, Simulation};
 #[cfg(feature = "tables")]
 pub use self::tables::TablesInMemory;
+#[cfg(feature = "service")]
+#[doc(hidden)]
+pub use self::{cluster::operator::connection::ask_node, script::run_script};
 use crate::types::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;

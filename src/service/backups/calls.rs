@@ -37,6 +37,8 @@ pub(super) enum Call {
     Writing,
     /// Returns the groups whose replica on the host has no leader, with the last voters that it knows.
     LastVoters,
+    /// Returns the committed slots that the log of the host's replica holds.
+    Extent(GroupId),
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -46,9 +48,12 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
     let limit = match call {
         Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
-        Call::Read { .. } | Call::Probe(_) | Call::Damaged | Call::Writing | Call::LastVoters => {
-            SHORT_TIMEOUT
-        }
+        Call::Read { .. }
+        | Call::Probe(_)
+        | Call::Damaged
+        | Call::Writing
+        | Call::LastVoters
+        | Call::Extent(_) => SHORT_TIMEOUT,
     };
     let switch = &groups.host.resources().switch;
     let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
@@ -79,6 +84,7 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         Ok(Call::Damaged) => Ok(encode(&lost_groups::unusable_here(groups))),
         Ok(Call::Writing) => Ok(encode(&backups.writing().prefixes)),
         Ok(Call::LastVoters) => Ok(encode(&lost_groups::last_voters_here(groups))),
+        Ok(Call::Extent(group)) => Ok(encode(&lost_groups::extent_here(groups, group))),
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))
         }

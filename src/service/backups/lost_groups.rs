@@ -52,6 +52,23 @@ pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
     (state.has_leader || !is_empty_joiner).then_some(state)
 }
 
+/// The committed slots in a replica's log.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(super) struct Extent {
+    trimmed: Slot,
+    /// The end of the prefix, or the slot of a snapshot that is arriving.
+    committed: Slot,
+}
+
+pub(super) fn extent_here(groups: &Groups, group: GroupId) -> Option<Extent> {
+    let status = groups.running(group)?.shared().status();
+    let arriving = status.snapshots.receiving.map_or(Slot::ZERO, |snapshot| snapshot.slot);
+    Some(Extent {
+        trimmed: status.replica.trimmed,
+        committed: status.replica.committed.max(arriving),
+    })
+}
+
 /// The epoch of a membership, and the hosts of its voters.
 type Voters = (Epoch, Vec<ReplicaId>);
 
@@ -130,7 +147,36 @@ impl HostReports {
     }
 }
 
-/// Describes a group if it has lost its quorum.
+/// Returns whether only damaged replicas are ahead of the intact ones, and all of those have trimmed
+/// the next slot. They may elect a leader, but no state can ever apply its log.
+async fn is_stranded(
+    state: &State,
+    group: GroupId,
+    host_reports: &HostReports,
+) -> Result<bool, String> {
+    if host_reports.damaged.iter().all(|(damaged, _)| *damaged != group) {
+        return Ok(false);
+    }
+
+    let groups = running_groups(state)?;
+    let mut intact_through = Slot::ZERO;
+    let mut damaged = Vec::new();
+    for host in state.up_members() {
+        // A host of an earlier release may have the missing slots.
+        let Ok(reply) = ask(groups, host, Call::Extent(group)).await else { return Ok(false) };
+        let extent: Option<Extent> = postcard::from_bytes(&reply).map_err(text)?;
+        if host_reports.damaged.contains(&(group, host)) {
+            damaged.extend(extent);
+        } else if let Some(extent) = extent {
+            intact_through = intact_through.max(extent.committed);
+        }
+    }
+
+    damaged.retain(|log| log.committed > intact_through);
+    Ok(!damaged.is_empty() && damaged.iter().all(|log| log.trimmed > intact_through))
+}
+
+/// Describes a group if it has lost its quorum, or every state that could catch up.
 async fn examine(
     state: &State,
     group: GroupId,
@@ -139,13 +185,14 @@ async fn examine(
     let groups = running_groups(state)?;
     let placement = groups.catalog().entry(group).map_err(text)?.placement(group);
     let (live, lost) = host_reports.split_voters(state, group)?;
-    if live.len() > lost.len() {
+    let is_stranded = is_stranded(state, group, host_reports).await?;
+    if live.len() > lost.len() && !is_stranded {
         return Ok(None);
     }
 
     let is_damaged = |host: &ReplicaId| host_reports.damaged.contains(&(group, *host));
     // Such voters still elect a leader, which an empty joiner follows without ever getting a state.
-    let are_all_damaged = live.is_empty() && lost.iter().all(is_damaged);
+    let are_all_damaged = live.is_empty() && (is_stranded || lost.iter().all(is_damaged));
     let counts = |replica: &ReplicaState| !are_all_damaged || replica.committed > Slot::ZERO;
 
     let hosts: BTreeSet<_> =
@@ -155,7 +202,10 @@ async fn examine(
         if host_reports.is_live(state, group, host) {
             let reply = ask(groups, host, Call::Probe(group)).await?;
             let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
-            best = best.max(replica.filter(counts).map(|replica| (replica, host)));
+            if let Some(mut replica) = replica.filter(counts) {
+                replica.has_leader &= !is_stranded;
+                best = best.max(Some((replica, host)));
+            }
         }
     }
 
@@ -285,7 +335,7 @@ pub(super) async fn replace_with_survivor(
     group: GroupId,
 ) -> Result<GroupId, String> {
     let node = running_groups(&backups.state)?.running(group).ok_or("the replica has stopped")?;
-    // A durable state may be ahead of the recorded prefix, and no leader can confirm the rest.
+    // A durable state or its record may be ahead of the prefix, and no leader can confirm the rest.
     node.shared().request(Control::CommitApplied);
     let snapshot = open_snapshot(&node.shared()).await.map_err(|error| {
         format!("{error}; if that lasts, stop all hosts and use `paxosctl recover`")

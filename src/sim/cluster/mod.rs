@@ -11,7 +11,7 @@ mod checks;
 mod clients;
 mod monitor;
 mod node;
-mod operator;
+pub(crate) mod operator;
 mod outcome;
 mod plan;
 mod run;

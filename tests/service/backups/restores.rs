@@ -285,7 +285,7 @@ async fn recovery_that_loses_its_quorum_before_it_ends_is_recovered_again() {
 }
 
 /// **B10** A group is replaced only on an operator's request, and only if its reachable voters are no
-/// majority and know no leader, both before and after its data is copied.
+/// majority and know no leader, or no intact state can catch up, both before and after its data is copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_groups_are_replaced_while_the_others_serve() {
     let _turn = RUNNING.acquire().await;

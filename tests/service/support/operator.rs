@@ -1,10 +1,14 @@
-//! Runs `paxosctl` and checks its output.
+//! Runs `paxosctl` and checks its output, or sends its requests in a simulated test.
 
 use std::path::Path;
 
+use paxos::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
+use paxos::sim::ask_node;
+use paxos::{GroupId, HostService};
 use serde_json::Value;
-use testkit::eventually;
+use testkit::{PATIENCE, eventually};
 use tokio::process::Command;
+use tokio::time::timeout;
 
 /// Runs `paxosctl` in a directory of hosts.
 pub(crate) struct Operator<'a>(pub(crate) &'a Path);
@@ -39,4 +43,15 @@ impl Operator<'_> {
         let (code, text) = self.run(line).await;
         assert!(code != 0 && text.contains(expected), "{line}: {code}, {text}");
     }
+}
+
+/// Orders the recovery of a group. Returns `None` if it does not count as lost.
+pub(crate) async fn recover_group(host: &HostService, group: GroupId) -> Option<LostGroupReport> {
+    let mut request = RecoveryRequest::default();
+    request.confirmed = true;
+    request.only = Some(group);
+
+    let answer = timeout(PATIENCE, ask_node(host.probes(), &Request::RecoverGroups(request))).await;
+    let Ok(Ok(Answer::LostGroups(mut reports))) = answer else { panic!("{answer:?}") };
+    reports.pop()
 }

@@ -1,12 +1,19 @@
-//! Recoveries from survivors whose tables have damage that they have not noticed.
+//! Recoveries from survivors whose tables have unnoticed damage, or an unfinished replay.
+
+use std::time::Duration;
 
 use paxos::operations::backup::{Progress, survey};
 use paxos::service::Survivors;
-use paxos_env::fs::File;
+use paxos::tables::Tables;
+use paxos::{GroupId, Kinds, Opener, Service};
+use paxos_env::fs::{self, File};
+use tokio::time::sleep;
 
 use super::cluster::{Tally, cluster, say, state_dir, times, wipe};
 use super::map::FILE;
-use crate::support::simulation::simulate;
+use crate::support::groups::create;
+use crate::support::operator::recover_group;
+use crate::support::simulation::{Scratch, copy_files, simulate};
 
 #[test]
 fn intact_tables_are_preferred_and_get_the_later_writes_of_the_damaged_survivor() {
@@ -38,5 +45,62 @@ fn intact_tables_are_preferred_and_get_the_later_writes_of_the_damaged_survivor(
         for node in cluster.start_tables().await.unwrap() {
             assert_eq!(times(&node, "word").await, 2);
         }
+    });
+}
+
+/// Recovers a group from a survivor that has recorded the digests of its second write, but whose log
+/// is as it was just after `logged` writes. Returns the reply to the next write.
+async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
+    let group = GroupId::new(1);
+    let mut cluster = cluster();
+    cluster.settings_mut().group_replicas = 2;
+    let open = |settings| async {
+        let opener = Opener::new(settings).kinds(Kinds::new().tables::<Tally>("tally"));
+        opener.tables::<Tally>().await.map(|node| Service::clone(&node))
+    };
+    let nodes = cluster.start_with(open).await.unwrap();
+    let hosts: Vec<_> = nodes.iter().map(Service::host).collect();
+    create(hosts[0], [1], "tally").await;
+    let voters = hosts[0].placement(group).unwrap().voters;
+    let [survivor, lost] =
+        [0, 1].map(|voter| hosts.iter().position(|host| host.id() == Some(voters[voter])).unwrap());
+
+    // The log records a commit only with the next write or heartbeat.
+    let tally = hosts[survivor].group::<Tables<Tally>>(group).await.unwrap();
+    let home = cluster.dir(survivor).join("replica");
+    let scratch = Scratch::new();
+    for count in 1..=2 {
+        sleep(Duration::from_secs(3)).await;
+        tally.execute(say("word")).await.unwrap().unwrap();
+        if count == logged {
+            copy_files(&home, &scratch.path().join("copy"));
+        }
+    }
+    cluster.stop(survivor).await;
+    cluster.stop(lost).await;
+    for part in ["data", "state"] {
+        fs::remove_dir_all(home.join(part)).unwrap();
+        copy_files(&scratch.path().join("copy").join(part), &home.join(part));
+    }
+
+    let node = cluster.open_with(survivor, open).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let report = recover_group(node.host(), group).await.unwrap();
+    report.error.map_or(Ok(()), Err)?;
+
+    let tally = node.host().group::<Tables<Tally>>(group).await.unwrap();
+    tally.execute(say("word")).await.unwrap()
+}
+
+#[test]
+fn survivor_whose_record_is_ahead_of_its_committed_prefix_seeds_the_successor() {
+    simulate(async { assert_eq!(recover_with_later_record(2).await, Ok(3)) });
+}
+
+#[test]
+fn survivor_that_cannot_reach_its_record_names_the_remedy() {
+    simulate(async {
+        let error = recover_with_later_record(1).await.unwrap_err();
+        assert!(error.contains("use `paxosctl recover`"), "{error}");
     });
 }

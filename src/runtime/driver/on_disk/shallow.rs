@@ -14,9 +14,12 @@ use crate::types::error::MakeSnapshotError;
 impl Driver {
     /// Begins a shallow snapshot if one was requested or is due.
     pub(in crate::runtime::driver) fn sync_if_due(&mut self, now: Time) {
-        // Rule H20.
-        if self.is_replacing_state() || self.shared.replay_objection().is_some() {
+        if self.is_replacing_state() {
             return;
+        }
+        // Rule H20.
+        if let Some(objection) = self.shared.replay_objection() {
+            return self.refuse_syncs(objection);
         }
 
         let is_due = self.is_sync_due(now);
@@ -33,6 +36,17 @@ impl Driver {
             }
             maker.since = Some(now);
             self.apply_tx.send(ApplyMsg::Sync);
+        }
+    }
+
+    /// Fails the requests once the replay has ended, because only a quorum can take it further.
+    fn refuse_syncs(&mut self, objection: &str) {
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+        if self.intake.reported >= on_disk.maker.next_includes {
+            for request in on_disk.maker.next.drain(..) {
+                // The caller may have stopped waiting.
+                let _ = request.send(Err(MakeSnapshotError::Failed(objection.to_owned())));
+            }
         }
     }
 

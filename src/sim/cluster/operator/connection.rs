@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::time::timeout;
 
-use crate::operations::admin::{AdminOptions, Answer, Request, Target, serve_connection};
+use crate::operations::admin::{AdminOptions, Answer, Probes, Request, Target, serve_connection};
 use crate::sim::cluster::node::Node;
 
 /// The time after which the operator interrupts a command.
@@ -19,8 +19,17 @@ const BUFFER_BYTES: usize = 4096;
 pub(super) async fn exchange(node: &Node, request: &Request) -> Result<(Answer, Vec<u8>), String> {
     let call = node.call(|host| transmit(host.probes().0, request.to_line()));
     let received = timeout(COMMAND_TIMEOUT, call).await.ok().flatten().and_then(Result::ok);
-    let mut input = received.as_deref().unwrap_or_default();
+    last_answer(received.as_deref().unwrap_or_default())
+}
 
+/// Sends a request to a node of the calling process, and returns its last answer. Not part of the
+/// public API.
+pub async fn ask_node(probes: Probes, request: &Request) -> Result<Answer, String> {
+    let received = transmit(probes.0, request.to_line()).await.unwrap_or_default();
+    last_answer(&received).map(|(answer, _)| answer)
+}
+
+fn last_answer(mut input: &[u8]) -> Result<(Answer, Vec<u8>), String> {
     let mut line = Vec::new();
     while input.read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
         match Answer::from_line(&line) {

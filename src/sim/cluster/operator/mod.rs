@@ -2,7 +2,7 @@
 //! tells the checks what each order gives up.
 
 pub(super) mod commands;
-mod connection;
+pub(crate) mod connection;
 mod machines;
 pub(super) mod remedies;
 mod repairs;

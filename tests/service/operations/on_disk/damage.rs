@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
 use crate::operations::scrub::{REPAIRED, reaches};
+use crate::support::operator::recover_group;
 use crate::support::simulation::simulate;
 
 /// While a file of this name exists, the state beside it cannot be read.
@@ -113,5 +114,50 @@ fn last_complete_state_is_not_removed() {
         sleep(Duration::from_secs(2)).await;
         let removal = last.node().unwrap().reconfigure(Change::Remove(last.id().unwrap())).await;
         assert!(removal.unwrap_err().to_string().contains("an intact state"));
+    });
+}
+
+/// Lets the last node miss a write, and damages the others' states before it returns.
+async fn damage_beside_laggard(trims: bool) -> Site {
+    let mut site = Site::new(&[CREATED]).await;
+    let dirs = [site.dir(0, CREATED).await, site.dir(1, CREATED).await];
+    site.cluster.stop(2).await;
+    site.nodes.pop();
+    add(&site.nodes[0], CREATED, 100).await;
+    if trims {
+        site.trim(CREATED).await;
+    }
+
+    for dir in dirs {
+        dir.report(&ErrorKind::InvalidData.into());
+    }
+    site.nodes.push(site.cluster.open_with(2, open).await.unwrap());
+    site
+}
+
+#[test]
+fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
+    simulate(async {
+        let site = damage_beside_laggard(true).await;
+        has_problem(&site.nodes[2], "behind").await;
+        has_problem(&site.nodes[2], "groups_unavailable").await;
+
+        let report = recover_group(site.nodes[0].host(), CREATED).await.unwrap();
+        assert_eq!((report.survivor, report.error), (site.nodes[2].id(), None));
+        site.check().await;
+    });
+}
+
+#[test]
+fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
+    simulate(async {
+        let site = damage_beside_laggard(false).await;
+        // Until this is removed, it cannot repair the others.
+        let bad_sector = site.dir(2, CREATED).await.join(BAD_SECTOR);
+        fs::write(&bad_sector, "").unwrap();
+
+        assert_eq!(recover_group(site.nodes[0].host(), CREATED).await, None);
+        fs::remove_file(bad_sector).unwrap();
+        assert_eq!(read(&site.nodes[0], CREATED).await.0, 142);
     });
 }

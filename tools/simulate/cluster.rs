@@ -411,11 +411,24 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn advertise_corrects_a_name_that_a_node_took_from_an_outdated_dns_record() {
+    fn node_corrects_a_name_that_it_moved_to_by_an_outdated_dns_record() {
         let arguments = ClusterArguments::default();
         let outcome = arguments.simulation().run_seed(130_000_582, &arguments.options());
         assert!(outcome.broken.is_none(), "{outcome}");
-        assert!(outcome.coverage.remedies.contains_key("address: Advertise"), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn running_node_gives_up_a_name_that_it_joined_with_by_an_outdated_dns_record() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(231_000_081, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn unfinished_restore_leaves_with_a_directory_that_is_moved_away_at_once() {
+        assert_passes_on_disk(232_000_261);
     }
 
     #[test]

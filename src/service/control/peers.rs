@@ -13,7 +13,7 @@ use crate::service::control::exchange;
 use crate::service::protocol::addresses::has_address;
 
 /// Returns the records of `name`, or none if it cannot be resolved.
-async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
+pub(crate) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
     if !endpoint.resolves_names() {
         return Vec::new();
     }

@@ -31,7 +31,7 @@ use crate::service::lifecycle::catch_up::catch_up;
 use crate::service::lineage::first_start::FirstStart;
 use crate::service::lineage::{conflict, rivals, start_checks};
 use crate::service::membership::plan::Planner;
-use crate::service::membership::{address, bootstrap, contact, rejoin, rotation, voters};
+use crate::service::membership::{address, bootstrap, contact, own_name, rejoin, rotation, voters};
 use crate::service::protocol::profile::wall_millis;
 use crate::service::reporter::Reporter;
 use crate::service::server::admin::serve_admin;
@@ -354,6 +354,8 @@ impl Runner {
         let running = state.started().await?;
         let groups = state.groups.get().expect("the host starts before its replica");
         let catching_up = self.become_ready(running).then(|()| core::future::pending());
+        let correcting =
+            Box::pin(own_name::keep_correct(&self.parts.members, running, &self.settings));
         tokio::select! {
             () = state.closing() => {
                 groups.close();
@@ -364,6 +366,7 @@ impl Runner {
             }
             _ = running.stopped() => sleep(LAST_ANSWER_DELAY).await,
             () = catching_up => {}
+            never = correcting => match never {},
         }
         Ok(running.stopped().await)
     }

@@ -144,18 +144,30 @@ async fn attempt(
         }
     };
 
-    let outcome = match ask_members(members, &view, &address).await {
-        Ok(()) if view.is_leader() => record(node, &view, own, &address).await,
-        Err(error)
-            if message::is_unknown_request(&error) && is_own_address(state, &address).await =>
-        {
-            forward::reconfigure(state, address_change(own, &address)).await.map(drop)
-        }
-        outcome => outcome,
-    };
-    outcome
+    move_to(members, node, &view, own, &address)
+        .await
         .map(|()| None)
         .map_err(|error| format!("cannot move from {recorded} to {address}: {error}"))
+}
+
+/// Has a member reach this node at `address`, and the leader record it.
+pub(super) async fn move_to(
+    members: &Members,
+    node: &AnyReplica,
+    view: &View,
+    own: &Member,
+    address: &str,
+) -> Result<(), OperationError> {
+    let state = &members.state;
+    match ask_members(members, view, address).await {
+        Ok(()) if view.is_leader() => record(node, view, own, address).await,
+        Err(error)
+            if message::is_unknown_request(&error) && is_own_address(state, address).await =>
+        {
+            forward::reconfigure(state, address_change(own, address)).await.map(drop)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Where this node is, compared with its entry in the membership.
@@ -181,7 +193,7 @@ async fn locate(state: &State, settings: &Settings, own: &Member) -> Location {
                 Ok(description) if description.process == state.process => {
                     return Location::Recorded(address.clone());
                 }
-                // A name may lead to another node only because its DNS record is out of date.
+                // A name's DNS record may be out of date, so `own_name` decides about names.
                 Ok(_) => is_obsolete |= address.parse::<SocketAddr>().is_ok(),
                 Err(_) => {}
             }
@@ -194,13 +206,13 @@ async fn locate(state: &State, settings: &Settings, own: &Member) -> Location {
     new_address.map_or(Location::Unknown, Location::New)
 }
 
-async fn is_own_address(state: &State, address: &str) -> bool {
+pub(super) async fn is_own_address(state: &State, address: &str) -> bool {
     let probe = exchange::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| node.process == state.process)
 }
 
 /// Returns the listed peer that is this node, if there is exactly one.
-async fn listed_address(state: &State) -> Option<String> {
+pub(super) async fn listed_address(state: &State) -> Option<String> {
     let discovery = &state.discovery;
     let peers = peers::resolve(&state.endpoint, &discovery.peers, discovery.expected_peers).await;
     let probes: Vec<_> = peers.iter().map(|peer| is_own_address(state, peer)).collect();
@@ -211,7 +223,11 @@ async fn listed_address(state: &State) -> Option<String> {
 }
 
 /// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.
-async fn ask_members(members: &Members, view: &View, address: &str) -> Result<(), OperationError> {
+pub(super) async fn ask_members(
+    members: &Members,
+    view: &View,
+    address: &str,
+) -> Result<(), OperationError> {
     let state = &members.state;
     let leader = view.leader.ok_or(OperationError::Unavailable("no leader is known".to_owned()))?;
     let recipients = if view.is_leader() { state.connected() } else { vec![leader] };

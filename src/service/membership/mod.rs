@@ -12,6 +12,7 @@ pub(super) mod contact;
 pub(super) mod decommission;
 pub(super) mod forward;
 mod newcomers;
+pub(crate) mod own_name;
 pub(super) mod plan;
 mod policy;
 pub(super) mod rejoin;

@@ -44,8 +44,6 @@ pub(crate) struct Config {
     pub(crate) is_upgraded: bool,
     pub(crate) is_observer: bool,
     pub(crate) accepts_changed_replay: bool,
-    /// Whether `advertise` is set even where the peers would do.
-    pub(crate) advertises: bool,
 }
 
 /// What the checks know of the directory.
@@ -53,6 +51,8 @@ pub(crate) struct Config {
 pub(crate) struct Data {
     /// When it was put in place.
     pub(crate) since: Duration,
+    /// How many directories the machine has had before. Two may be put in place at the same time.
+    pub(crate) generation: u64,
     /// The started cluster that it belongs to, and since when.
     pub(crate) member_since: Option<(ClusterId, Duration)>,
     pub(crate) empty_starts: Vec<Attempt>,

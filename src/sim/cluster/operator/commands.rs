@@ -155,7 +155,7 @@ impl Site {
         if let Some(source) = &saved.disk {
             source.copy_tree(BACKUP_DIR, &disk, BACKUP_DIR).map_err(|error| error.to_string())?;
         }
-        let directory_since = node.data.borrow().since;
+        let generation = node.data.borrow().generation;
         let is_ordered = Cell::new(false);
 
         let tool = async {
@@ -167,7 +167,7 @@ impl Site {
         };
         let result = self.run_tool(node, &format!("restore {}", saved.location), tool).await;
 
-        if is_ordered.get() && node.data.borrow().since == directory_since {
+        if is_ordered.get() && node.data.borrow().generation == generation {
             let format = format_of(&disk, LOG);
             // A restore that finds no backup withdraws its order.
             let may_be_withdrawn = saved.disk.is_none()
@@ -215,7 +215,7 @@ impl Site {
     pub(crate) async fn recover(&self, node: &Node, others: &[&Node]) -> Result<(), String> {
         let disk = node.machine.disk();
         let old = format_of(&disk, LOG);
-        let directory_since = node.data.borrow().since;
+        let generation = node.data.borrow().generation;
         let mut holdings = holdings_of_survivor(&disk, Path::new(LOG));
         let mut copies = Vec::new();
         for other in others {
@@ -243,7 +243,7 @@ impl Site {
         let places = [LOG.to_owned(), format!("{LOG}.recovering"), format!("{LOG}/.recovering")];
         let mut formats = places.iter().filter_map(|log| format_of(&disk, log));
         if let Some(old) =
-            old.filter(|_| has_run.get() && node.data.borrow().since == directory_since)
+            old.filter(|_| has_run.get() && node.data.borrow().generation == generation)
             && let Some(new) = formats.find(|new| new.cluster != old.cluster)
         {
             let kept = surviving(&self.history.borrow().heads(old.cluster), &holdings);

@@ -178,7 +178,8 @@ impl Site {
             let _copied = source.copy_tree(DIR, &disk, DIR);
             self.history.borrow_mut().end_forks_at(Duration::MAX);
         }
-        node.data.replace(Data { since: self.now(), ..Data::default() });
+        let generation = node.data.borrow().generation + 1;
+        node.data.replace(Data { since: self.now(), generation, ..Data::default() });
         node.exit.take();
         old
     }

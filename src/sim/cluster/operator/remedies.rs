@@ -6,10 +6,10 @@
 use paxos_core::ids::{ClusterId, ReplicaId};
 
 use self::Remedy::{
-    AbandonOthers, AcceptReplay, Advertise, ClearAlarm, CorrectSettings, Decommission, JoinChosen,
-    KeepState, ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe,
-    RemoveMissing, RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact,
-    StartOver, Supersede, Upgrade,
+    AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, Decommission, JoinChosen, KeepState,
+    ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
+    RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver,
+    Supersede, Upgrade,
 };
 use crate::sim::cluster::node::REMOVED;
 use crate::sim::cluster::plan::Action;
@@ -19,8 +19,6 @@ pub(super) enum Remedy {
     Restart,
     /// Restart the nodes whose peers or secret are outdated.
     CorrectSettings,
-    /// Restart the node with its address in `advertise`.
-    Advertise,
     /// Add the running members to the peers.
     ListMembers,
     /// Restart the empty nodes that remember a member which is gone.
@@ -124,8 +122,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],
         "stopped" | "settings_not_stored" | "replay_not_checked" => &[(Restart, 3)],
-        "address" => &[(CorrectSettings, 2), (Advertise, 12)],
-        "secret_change" => &[(CorrectSettings, 2)],
+        "address" | "secret_change" => &[(CorrectSettings, 2)],
         "no_leader" => &[(CorrectSettings, 5), (Recover, 12)],
         "quorum_lost" => &[(Recover, 4)],
         "removed" => &[(RejoinIfOthersServe, 3)],

@@ -62,9 +62,6 @@ impl<'a> Repairs<'a> {
         match remedy {
             Remedy::Restart => self.restart(|other| other == node).await,
             Remedy::CorrectSettings => self.correct_settings().await,
-            Remedy::Advertise => {
-                self.restart_with(node, Config { advertises: true, ..site.config() }).await
-            }
             Remedy::ListMembers => {
                 for member in site.wanted().into_iter().filter(|other| other.seen().is_some()) {
                     site.set_role(member, Role::Listed);

@@ -41,7 +41,7 @@ impl Site {
         let setup = &self.setup;
         let mut settings = self.shared_settings(config).listen(format!("0.0.0.0:{PORT}"));
         let is_usual = node.role.get() == Role::Listed && config.peers == self.config().peers;
-        if config.advertises || !is_usual || node.index.is_multiple_of(2) {
+        if !is_usual || node.index.is_multiple_of(2) {
             settings.advertise = Some(node.address());
         }
         if is_usual && setup.naming == Naming::SharedName && config.peers.len() > 1 {

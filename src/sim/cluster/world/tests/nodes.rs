@@ -1,7 +1,7 @@
 //! Real nodes, hosts and clients in a world.
 
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::SECOND;
 use crate::sim::cluster::world::{Machine, SimCarrier, Task, World, WorldOptions};
@@ -110,6 +110,51 @@ fn hosts_create_a_group_and_serve_it() {
         client.group::<Counter>(group).await.unwrap().execute(5).await.unwrap()
     });
     assert_eq!(total, 5);
+}
+
+/// Runs the nodes `a`, `b` and `c` for a minute. The first two names lead to each other's machine
+/// during the `stale` seconds. Returns the addresses that the membership has had for each node.
+fn addresses_with_exchanged_names(stale: core::ops::Range<u32>) -> Vec<String> {
+    let world = World::new(1);
+    let machines = add_machines(&world);
+    let tasks = machines.each_ref().map(|machine| {
+        machine.start("node").spawn(async {
+            let peers = ["a:7000", "b:7000", "c:7000"].map(String::from).into();
+            let node = crate::open(Settings { peers, ..settings() }, Counter::default());
+            let node = node.await.unwrap();
+            node.ready().await.unwrap();
+
+            let mut addresses = Vec::new();
+            for _ in 0..60 {
+                let membership = node.membership().unwrap();
+                let own = membership.members().find(|member| Some(member.id) == node.id());
+                addresses.extend_from_slice(&own.unwrap().addresses);
+                sleep(SECOND).await;
+            }
+            keep(node);
+            addresses.dedup();
+            addresses.join(" ")
+        })
+    });
+
+    for second in 0..=stale.end {
+        let names = if stale.contains(&second) { ["b", "a", "c"] } else { ["a", "b", "c"] };
+        for (name, machine) in names.into_iter().zip(&machines) {
+            world.set_name(name, &[machine.address()]);
+        }
+        world.run_for(SECOND).unwrap();
+    }
+    finish(&world, futures::future::join_all(tasks)).into_iter().flatten().collect()
+}
+
+#[test]
+fn nodes_that_were_founded_under_each_others_names_correct_them() {
+    assert_eq!(addresses_with_exchanged_names(0..8), ["b:7000 a:7000", "a:7000 b:7000", "c:7000"]);
+}
+
+#[test]
+fn names_that_are_exchanged_for_a_short_time_are_not_recorded() {
+    assert_eq!(addresses_with_exchanged_names(8..28), ["a:7000", "b:7000", "c:7000"]);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! - For each key after its position, the copy's row is the earliest saved one, or else its state's.
 //! - A failure of its own file ends only the copy.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -23,6 +24,9 @@ use crate::service::StateDir;
 const SAVED: &str = "tables.saved";
 /// The most keys that one read passes. Commits wait meanwhile.
 const STEP_KEYS_MAX: usize = 4096;
+/// The memory for the keys whose rows have been saved, and what each takes beside its bytes.
+const SAVED_KEYS_BYTES_MAX: usize = 16 << 20;
+const KEY_OVERHEAD: usize = 48;
 
 pub(super) struct OpenCopy(Mutex<io::Result<Progress>>);
 
@@ -33,12 +37,44 @@ struct Progress {
     /// The last key that was passed.
     position: Option<Bytes>,
     saved: SavedRows,
+    saved_keys: SavedKeys,
+}
+
+/// Keys whose rows need not be saved again. Forgetting one costs only space in the file.
+#[derive(Default)]
+struct SavedKeys {
+    keys: BTreeSet<Box<[u8]>>,
+    bytes: usize,
+}
+
+impl SavedKeys {
+    /// Returns whether the key is new. The lowest keys make room, because the copy passes them first.
+    fn insert(&mut self, key: &[u8]) -> bool {
+        if self.keys.contains(key) {
+            return false;
+        }
+
+        self.bytes += key.len() + KEY_OVERHEAD;
+        while self.bytes > SAVED_KEYS_BYTES_MAX
+            && let Some(lowest) = self.keys.pop_first()
+        {
+            self.bytes -= lowest.len() + KEY_OVERHEAD;
+        }
+        self.keys.insert(key.into())
+    }
 }
 
 impl OpenCopy {
     pub(super) fn new(dir: &StateDir, state: State) -> Self {
         let saved = SavedRows::new(dir.join(SAVED), "keep the rows that changed during a copy");
-        Self(Mutex::new(Ok(Progress { dir: dir.clone(), state, position: None, saved })))
+        let saved_keys = SavedKeys::default();
+        Self(Mutex::new(Ok(Progress {
+            dir: dir.clone(),
+            state,
+            position: None,
+            saved,
+            saved_keys,
+        })))
     }
 
     fn lock(&self) -> MutexGuard<'_, io::Result<Progress>> {
@@ -71,6 +107,7 @@ impl Progress {
             key[0] == ROW
                 && self.position.as_ref().is_none_or(|position| *key > position)
                 && self.state.change(key).is_none()
+                && self.saved_keys.insert(key)
         };
         let keys = changes.iter().map(|(key, _)| key).filter(is_needed);
         let replaced = keys.map(|key| {

@@ -88,6 +88,28 @@ async fn only_a_whole_image_replaces_the_tables() {
     assert_eq!(contents(&target), blobs(39, 9000));
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn open_copy_saves_a_row_once_however_often_it_changes() {
+    let dir = tempdir().unwrap();
+    store(&dir, blobs(20, 10_000)).await;
+    let mut tables = open(&dir).unwrap();
+    let expected = image(&tables).await;
+
+    let copy = tables.snapshot().await.unwrap();
+    for round in 100..110 {
+        let steps = (0..25).map(|key| Step::Insert(key, blob(round, 10_000)));
+        apply(&mut tables, vec![steps.collect()]).await;
+    }
+
+    let saved = dir.path().canonicalize().unwrap().join("tables.saved (deleted)");
+    let mut links = fs::read_dir("/proc/self/fd").unwrap().map(|entry| entry.unwrap().path());
+    let link = links.find(|link| fs::read_link(link).is_ok_and(|target| target == saved));
+    let bytes = fs::metadata(link.unwrap()).unwrap().len();
+    assert!((200_000..210_000).contains(&bytes), "{bytes}");
+    assert!(copy.map_ok(Vec::from).try_concat().await.unwrap() == expected);
+}
+
 /// Returns the offsets of the pages that were ever written.
 fn written_pages(file: &[u8]) -> Vec<usize> {
     let is_written = |offset: &usize| file[*offset..][..PAGE_BYTES] != [0; PAGE_BYTES];

@@ -96,7 +96,7 @@ impl RowWriter {
         }
 
         let key = match self.schema.as_ref().and_then(|schema| schema.named(name)) {
-            Some(table) => json::render(&(table.key_as_cbor)(table, key)?, true),
+            Some(table) => table.key_as_json(key)?,
             None => key::describe(encoded),
         };
         write!(out, "\n{{\"key\": {key}, \"value\": {}}}", json::render(&row.value, true))

@@ -20,8 +20,9 @@ use super::order::KeyOrder;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
 use crate::app::inspect::{exact_program, program};
-use crate::types::codec::cbor;
+use crate::types::codec::cbor::json;
 use crate::types::codec::cbor::loss::Loss;
+use crate::types::codec::cbor::named::Named;
 use crate::types::codec::cbor::stored::{self, Defaults};
 use crate::types::error::panic_message;
 
@@ -91,9 +92,8 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
             decode_row: |table, key, row, is_for_command| {
                 Ok(Box::new((table.decode_key::<K>(key)?, table.decode::<V>(row, is_for_command)?)))
             },
-            key_as_cbor: |table, key| {
-                cbor::encode_one_way(&table.decode_key::<K>(key)?)
-                    .map_err(|error| table.error(error))
+            name_key: |table, key| {
+                Named::of(&table.decode_key::<K>(key)?).map_err(|error| table.error(error))
             },
             check_key: |table, key| table.decode_key::<K>(key).map(drop),
             check_value: |table, row| table.check_kept::<V>(row, &table.decode(row, false)?),
@@ -134,7 +134,7 @@ pub struct Declared {
     pub(super) order: Option<KeyOrder>,
     verify_key: fn(&[u8], u32) -> Result<(), serde::de::value::Error>,
     decode_row: fn(&Self, &[u8], &Row, bool) -> io::Result<AnyRow>,
-    pub(super) key_as_cbor: fn(&Self, &[u8]) -> io::Result<Vec<u8>>,
+    name_key: fn(&Self, &[u8]) -> io::Result<Named>,
     check_key: fn(&Self, &[u8]) -> io::Result<()>,
     check_value: fn(&Self, &Row) -> io::Result<()>,
 }
@@ -189,6 +189,10 @@ impl Declared {
 
     pub(super) fn decode_key<K: Key>(&self, bytes: &[u8]) -> io::Result<K> {
         key::decode(&bytes[PREFIX_BYTES..]).map_err(|error| self.key_error(error))
+    }
+
+    pub(super) fn key_as_json(&self, key: &[u8]) -> io::Result<serde_json::Value> {
+        Ok(json::render(&key::with_amounts_as_text(&(self.name_key)(self, key)?)?, true))
     }
 
     pub(super) fn decode_row(&self, key: &[u8], row: &Row) -> io::Result<AnyRow> {

@@ -2,9 +2,14 @@
 
 use core::fmt;
 use core::str::FromStr;
+use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::codec::cbor::named::Named;
+
+/// The name that it gives serde, which tells it from a type of the program.
+const SERDE_NAME: &str = "PaxosAmount";
 /// The digits after the decimal point.
 const DIGITS: u32 = 38;
 const ONE: u128 = 10_u128.pow(DIGITS);
@@ -25,6 +30,7 @@ const ONE: u128 = 10_u128.pow(DIGITS);
 /// # Ok::<(), paxos::tables::ParseAmountError>(())
 /// ```
 #[derive(Clone, Copy, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename = "PaxosAmount")]
 pub struct Amount(
     /// The number, rounded down.
     i128,
@@ -71,6 +77,21 @@ impl fmt::Debug for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// Returns the CBOR of a key, with each amount in it as its decimal text.
+pub(crate) fn with_amounts_as_text(key: &Named) -> io::Result<Vec<u8>> {
+    let mut shown = Vec::new();
+    let mut rest = &key.bytes[..];
+    for (offset, _) in key.types.iter().filter(|(_, name)| *name == SERDE_NAME) {
+        shown.extend_from_slice(&key.bytes[key.bytes.len() - rest.len()..*offset]);
+        rest = &key.bytes[*offset..];
+
+        let amount: Amount = ciborium::from_reader(&mut rest).map_err(io::Error::other)?;
+        ciborium::into_writer(&amount.to_string(), &mut shown).map_err(io::Error::other)?;
+    }
+    shown.extend_from_slice(rest);
+    Ok(shown)
 }
 
 /// A text is not an [`Amount`].

@@ -16,6 +16,7 @@ mod writer;
 use serde::de::value::Error;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(super) use self::amount::with_amounts_as_text;
 pub use self::amount::{Amount, ParseAmountError};
 pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
 pub(super) use self::reader::{decode, decode_start, describe};

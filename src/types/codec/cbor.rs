@@ -14,6 +14,7 @@ mod inspect;
 pub(crate) mod item;
 pub(crate) mod json;
 pub(crate) mod loss;
+pub(crate) mod named;
 mod outline;
 mod reader;
 mod scratch;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::app::Query;
 use paxos::backup::Backup;
-use paxos::tables::{AnyTable, AppState, Table, TableApp, Tables, Transaction, View};
+use paxos::tables::{Amount, AnyTable, AppState, Table, TableApp, Tables, Transaction, View};
 use paxos::{
     AppNode, ClientError, Context, GroupId, Kinds, Node, Opener, Rejection, RequestNumber,
     SessionRequest, StateDir, StateMachine, TestCluster,
@@ -28,6 +28,7 @@ use crate::support::simulation::{Scratch, simulate};
 pub(super) const COUNTS: Table<String, Count> = Table::new("counts");
 /// Its keys are stored as text.
 pub(super) const PRICES: Table<Decimal, ()> = Table::new("prices");
+const OFFERS: Table<(Amount, (i128, u128), Option<Amount>), ()> = Table::new("offers");
 const LOGINS: Table<Option<Login>, Option<Login>> = Table::new("logins");
 
 #[derive(Deserialize, Serialize)]
@@ -49,6 +50,7 @@ pub(super) struct Tally;
 pub(super) enum Command {
     Say(String),
     Price(Decimal),
+    Offer(Amount),
     HideKey,
     HideValue,
 }
@@ -57,7 +59,7 @@ impl TableApp for Tally {
     type Command = Command;
     type Reply = u64;
     type Error = String;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &PRICES, &LOGINS];
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &PRICES, &OFFERS, &LOGINS];
     const CACHE_BYTES: usize = 64 << 10;
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<u64, String> {
@@ -65,6 +67,10 @@ impl TableApp for Tally {
             Command::Say(word) => return count(tx, &word),
             Command::Price(price) => {
                 tx.insert(PRICES, &price, &());
+                return Ok(0);
+            }
+            Command::Offer(amount) => {
+                tx.insert(OFFERS, &(amount, (10, 0), Some(10.into())), &());
                 return Ok(0);
             }
             Command::HideKey => (Some(Login::default()), None),
@@ -268,6 +274,20 @@ async fn slow_read_keeps_its_view_and_holds_up_nothing_until_its_timeout() {
     drop(resume_tx);
     assert!(finished_rx.await.is_err(), "the read went on");
     cluster.stop(0).await;
+}
+
+#[test]
+fn dump_shows_the_amounts_of_a_key_as_decimals() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        let node = cluster.start_tables::<Tally>().await.unwrap().remove(0);
+        node.execute(Command::Offer("-9.25".parse().unwrap())).await.unwrap().unwrap();
+        cluster.stop(0).await;
+
+        let mut text = Vec::new();
+        paxos::dump::Dump::of_tables::<Tally>().unwrap().write(cluster.dir(0), &mut text).unwrap();
+        assert_mentions(&String::from_utf8(text).unwrap(), r#"["-9.25",[10,0],"10"]"#);
+    });
 }
 
 #[test]

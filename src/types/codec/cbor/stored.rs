@@ -125,8 +125,10 @@ impl Marked {
         let marked = Rc::new(RefCell::new(Self { bytes, form, marks: Vec::new() }));
         let shared = Rc::clone(&marked);
         let observer = Box::new(move |mark| {
-            let marked = &mut *shared.borrow_mut();
-            marked.marks.push((marked.bytes.len(), mark));
+            if !matches!(mark, Mark::Type(_)) {
+                let marked = &mut *shared.borrow_mut();
+                marked.marks.push((marked.bytes.len(), mark));
+            }
         });
 
         writer::write_observed(value, form, NESTING_MAX, Output(&marked), Some(observer)).ok()?;

@@ -31,6 +31,8 @@ pub(super) enum Mark {
     Variant,
     /// The name of a variant, in a field.
     Tag,
+    /// A struct, with the name that it gives serde.
+    Type(Name),
 }
 
 type Observer = Box<dyn Fn(Mark)>;
@@ -168,11 +170,11 @@ macro_rules! primitives {
 }
 
 macro_rules! compounds {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident $(, $mark:ident)?;)*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident $(, $mark:expr)*;)*) => {$(
         type $state = Guarded<'g, S::$state>;
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
-            $(self.traversal.mark(Mark::$mark);)?
+            $(self.traversal.mark($mark);)*
             self.compound(|inner| inner.$method($($argument),*))
         }
     )*};
@@ -194,12 +196,12 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
     compounds! {
         serialize_seq(len: Option<usize>) -> SerializeSeq;
         serialize_tuple(len: usize) -> SerializeTuple;
-        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
-        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct, Mark::Type(name);
+        serialize_struct(name: Name, len: usize) -> SerializeStruct, Mark::Type(name);
         serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeTupleVariant, Variant;
+            -> SerializeTupleVariant, Mark::Variant;
         serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeStructVariant, Variant;
+            -> SerializeStructVariant, Mark::Variant;
     }
 
     type SerializeMap = Guarded<'g, S::SerializeMap>;
@@ -245,7 +247,8 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         self.serialize_none()
     }
 
-    fn serialize_unit_struct(self, _: Name) -> Result<S::Ok, S::Error> {
+    fn serialize_unit_struct(self, name: Name) -> Result<S::Ok, S::Error> {
+        self.traversal.mark(Mark::Type(name));
         self.serialize_none()
     }
 
@@ -253,10 +256,11 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         self.inner.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T>(self, _: Name, value: &T) -> Result<S::Ok, S::Error>
+    fn serialize_newtype_struct<T>(self, name: Name, value: &T) -> Result<S::Ok, S::Error>
     where
         T: Serialize + ?Sized,
     {
+        self.traversal.mark(Mark::Type(name));
         self.nested(|writer| value.serialize(writer))
     }
 

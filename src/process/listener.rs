@@ -79,6 +79,20 @@ impl Listener {
     }
 }
 
+/// axum gives `ConnectInfo<SocketAddr>` to another crate's listener only through `tap_io`:
+///
+/// ```
+/// use std::net::SocketAddr;
+///
+/// use axum::{Router, extract::ConnectInfo, routing::get, serve::ListenerExt as _};
+///
+/// async fn serve(listener: paxos::process::Listener) -> std::io::Result<()> {
+///     let show = |ConnectInfo(client): ConnectInfo<SocketAddr>| async move { client.to_string() };
+///     let router = Router::new().route("/", get(show));
+///     let service = router.into_make_service_with_connect_info::<SocketAddr>();
+///     axum::serve(listener.tap_io(|_| ()), service).await
+/// }
+/// ```
 #[cfg(feature = "axum")]
 impl axum::serve::Listener for Listener {
     type Io = Connection;

@@ -21,6 +21,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
 
 use super::schema::Value;
 use crate::types::codec::cbor;
+use crate::types::codec::cbor::fingerprint::is_read_by_serde;
 
 type Name = &'static str;
 
@@ -126,17 +127,7 @@ impl Input<'_> {
     }
 
     fn check(&mut self, visitor: Name, value: Name) -> Result<(), Error> {
-        let is_from = |name: Name, crates: &[Name]| crates.iter().any(|of| name.starts_with(of));
-        let is_known = is_from(visitor, &["serde::de::", "serde_core::de::", "bytes::serde::"]);
-        // With `remote`, the derive makes a plain function, which hand-written code then calls.
-        let is_derived =
-            visitor.contains("::de::Deserialize") && visitor.contains("::deserialize::__Visitor");
-        let is_standard = is_from(self.expected, &["std::"]) && !self.expected.contains('<');
-
-        if (is_known || is_derived)
-            && (value == self.expected || is_standard)
-            && self.depth < DEPTH_MAX
-        {
+        if is_read_by_serde(visitor, value, self.expected) && self.depth < DEPTH_MAX {
             return Ok(());
         }
         self.tracer.give_up()

@@ -9,7 +9,7 @@ mod byte_sequence;
 pub(crate) mod diff;
 pub(crate) mod digest;
 pub(crate) mod fields;
-mod fingerprint;
+pub(crate) mod fingerprint;
 mod inspect;
 pub(crate) mod item;
 pub(crate) mod json;

@@ -3,6 +3,9 @@
 //! Each run follows one route into the type, notes what is asked for at its end, and fails. Serde
 //! hides the contents of `untagged` and `flatten`, and most of `tag`, so the type's size is hashed
 //! too. Different types can still have one fingerprint. The names of types do not count.
+//!
+//! Hand-written code may panic at a made-up value. In a program that cannot unwind, such values
+//! therefore go only to serde's own and derived code.
 
 use core::any::type_name;
 use core::fmt;
@@ -23,11 +26,29 @@ type Name = &'static str;
 type Names = &'static [Name];
 
 pub(super) fn of<T: DeserializeOwned>() -> u64 {
-    mix(explore(|tracer| T::deserialize(tracer).err()), size_of::<T>() as u64)
+    mix(
+        explore(|tracer| T::deserialize(tracer).err(), cfg!(panic = "abort")),
+        size_of::<T>() as u64,
+    )
 }
 
-fn explore(run: fn(Tracer<'_>) -> Option<End>) -> u64 {
-    let mut trace = Trace::default();
+/// Returns whether the visitor with this type name is serde's own or derived.
+fn is_from_serde(visitor: Name) -> bool {
+    let crates = ["serde::de::", "serde_core::de::", "bytes::serde::"];
+    // With `remote`, the derive makes a plain function, which hand-written code then calls.
+    let is_derived =
+        visitor.contains("::de::Deserialize") && visitor.contains("::deserialize::__Visitor");
+    is_derived || crates.iter().any(|of| visitor.starts_with(of))
+}
+
+/// Returns whether a visitor's `value` becomes the `expected` type without hand-written code.
+pub(crate) fn is_read_by_serde(visitor: Name, value: Name, expected: Name) -> bool {
+    let is_standard = expected.starts_with("std::") && !expected.contains('<');
+    is_from_serde(visitor) && (value == expected || is_standard)
+}
+
+fn explore(run: fn(Tracer<'_>) -> Option<End>, panic_aborts: bool) -> u64 {
+    let mut trace = Trace { panic_aborts, ..Trace::default() };
     let mut routes = VecDeque::from([Vec::new()]);
     for _ in 0..RUNS_MAX {
         let Some(route) = routes.pop_front() else { break };
@@ -50,6 +71,9 @@ fn explore(run: fn(Tracer<'_>) -> Option<End>) -> u64 {
 #[derive(Default)]
 struct Trace {
     hash: u64,
+    panic_aborts: bool,
+    /// The type of the element or the field that was last asked for.
+    expected: Name,
     /// The number of routes that continue the current one.
     branches: usize,
     placeholders: usize,
@@ -100,6 +124,28 @@ struct Tracer<'a> {
 }
 
 impl<'a> Tracer<'a> {
+    fn read<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, End> {
+        self.trace.expected = type_name::<S::Value>();
+        seed.deserialize(self)
+    }
+
+    /// Ends the run if a placeholder for this visitor could abort the program.
+    fn admit<'de, V: Visitor<'de>>(&self) -> Result<(), End> {
+        let is_safe = !self.trace.panic_aborts
+            || self.route.is_some()
+            || is_read_by_serde(type_name::<V>(), type_name::<V::Value>(), self.trace.expected);
+        is_safe.then_some(()).ok_or(End::Other)
+    }
+
+    /// Like [`Tracer::admit`], for a visitor that also gets the elements before the route's.
+    fn admit_elements<'de, V: Visitor<'de>>(&self) -> Result<(), End> {
+        let skips_some = matches!(self.route, Some([index, ..]) if *index > 0);
+        if self.trace.panic_aborts && skips_some && !is_from_serde(type_name::<V>()) {
+            return Err(End::Other);
+        }
+        self.admit::<V>()
+    }
+
     /// Takes the route's next branch, or ends the run if there is none.
     fn enter(self, kind: &str, names: Names, branches: usize) -> Result<Branch<'a>, End> {
         let Self { trace, route } = self;
@@ -124,6 +170,7 @@ impl<'a> Tracer<'a> {
     }
 
     fn fields<'de, V: Visitor<'de>>(self, names: Names, visitor: V) -> Result<V::Value, End> {
+        self.admit::<V>()?;
         let branch = self.enter("struct", names, names.len())?;
         if branch.tracer.route.is_some() {
             visitor.visit_map(branch)
@@ -136,6 +183,7 @@ impl<'a> Tracer<'a> {
 macro_rules! primitives {
     ($($method:ident => $visit:ident($($placeholder:expr)?)),* $(,)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, End> {
+            self.admit::<V>()?;
             self.enter(stringify!($method), &[], 0)?;
             visitor.$visit($($placeholder)?)
         }
@@ -162,7 +210,12 @@ impl<'de> de::Deserializer<'de> for Tracer<'_> {
     /// An internally tagged enum also reads a sequence that starts with the tag. Its errors then
     /// list the variants, and count the fields of each.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, End> {
+        self.admit::<V>()?;
         let Some(route) = self.route else { return visitor.visit_u64(1) };
+        if self.trace.panic_aborts && !type_name::<V>().contains("::TaggedContentVisitor<") {
+            return Err(self.trace.note("any", &[], 0));
+        }
+
         let variants = self.trace.tags.get(type_name::<V::Value>());
         let tag = route.first().and_then(|index| variants?.get(*index)).map_or("", |tag| tag);
         match visitor.visit_seq(SeqDeserializer::new([tag].into_iter())) {
@@ -178,11 +231,12 @@ impl<'de> de::Deserializer<'de> for Tracer<'_> {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, End> {
         match self.route {
             Some(_) => visitor.visit_some(self.enter("option", &[], 1)?.tracer),
-            None => visitor.visit_none(),
+            None => self.admit::<V>().and_then(|()| visitor.visit_none()),
         }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, End> {
+        self.admit::<V>()?;
         match self.route {
             Some(_) => visitor.visit_seq(self.enter("seq", &[], 1)?),
             None => visitor.visit_seq(SeqDeserializer::new(core::iter::empty::<()>())),
@@ -190,10 +244,12 @@ impl<'de> de::Deserializer<'de> for Tracer<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, End> {
+        self.admit_elements::<V>()?;
         visitor.visit_map(self.enter("map", &[], 2)?)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, End> {
+        self.admit_elements::<V>()?;
         visitor.visit_seq(self.enter("tuple", &[], len)?)
     }
 
@@ -210,7 +266,13 @@ impl<'de> de::Deserializer<'de> for Tracer<'_> {
         _: Name,
         visitor: V,
     ) -> Result<V::Value, End> {
-        visitor.visit_newtype_struct(self.enter("newtype", &[], 1)?.tracer)
+        self.admit::<V>()?;
+        let branch = self.enter("newtype", &[], 1)?;
+        if branch.tracer.trace.panic_aborts && branch.tracer.route.is_none() {
+            // Only a sequence tells the type of the content.
+            return visitor.visit_seq(branch);
+        }
+        visitor.visit_newtype_struct(branch.tracer)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -237,6 +299,7 @@ impl<'de> de::Deserializer<'de> for Tracer<'_> {
         names: Names,
         visitor: V,
     ) -> Result<V::Value, End> {
+        self.admit::<V>()?;
         visitor.visit_enum(self.once(type_name::<V::Value>())?.enter("enum", names, names.len())?)
     }
 }
@@ -271,7 +334,7 @@ impl<'de> de::SeqAccess<'de> for Branch<'_> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, End> {
-        seed.deserialize(self.element()?).map(Some)
+        self.element()?.read(seed).map(Some)
     }
 }
 
@@ -284,14 +347,14 @@ impl<'de> de::MapAccess<'de> for Branch<'_> {
         }
 
         let Some(name) = self.name.take() else {
-            return seed.deserialize(self.element()?).map(Some);
+            return self.element()?.read(seed).map(Some);
         };
         self.index = 0;
         seed.deserialize(StrDeserializer::new(name)).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, End> {
-        seed.deserialize(self.element()?)
+        self.element()?.read(seed)
     }
 }
 
@@ -313,7 +376,7 @@ impl<'de> de::VariantAccess<'de> for Tracer<'_> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, End> {
-        seed.deserialize(self)
+        self.read(seed)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, End> {
@@ -322,5 +385,75 @@ impl<'de> de::VariantAccess<'de> for Tracer<'_> {
 
     fn struct_variant<V: Visitor<'de>>(self, names: Names, visitor: V) -> Result<V::Value, End> {
         self.fields(names, visitor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::cell::Cell;
+
+    use serde::{Deserialize, Deserializer};
+
+    use super::*;
+
+    thread_local! {
+        static INVENTED: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// Counts the values at which a strict type would panic.
+    #[derive(Eq, Ord, PartialEq, PartialOrd)]
+    struct Strict<T>(T);
+
+    impl<'de, T: Deserialize<'de>> Deserialize<'de> for Strict<T> {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            T::deserialize(deserializer).map(Self).inspect(|_| INVENTED.set(INVENTED.get() + 1))
+        }
+    }
+
+    #[derive(Deserialize)]
+    struct Newtype<T>(T);
+
+    #[derive(Deserialize)]
+    enum Variant<T> {
+        Pair(T, T),
+    }
+
+    #[derive(Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        First,
+        Second,
+    }
+
+    fn hash<T: DeserializeOwned>(panic_aborts: bool) -> u64 {
+        explore(|tracer| <(T, u8)>::deserialize(tracer).err(), panic_aborts)
+    }
+
+    #[test]
+    fn hand_written_code_gets_no_made_up_value_where_a_panic_aborts() {
+        let types = [
+            hash::<Strict<String>>,
+            hash::<Strict<Option<u8>>>,
+            hash::<Strict<Vec<u8>>>,
+            hash::<Strict<serde_json::Value>>,
+            hash::<Strict<Newtype<u8>>>,
+            hash::<Newtype<Strict<u8>>>,
+            hash::<Strict<Variant<u8>>>,
+            hash::<Variant<Strict<u8>>>,
+            hash::<Result<Strict<u8>, ()>>,
+            hash::<BTreeMap<Strict<String>, u8>>,
+        ];
+        for (index, hash) in types.into_iter().enumerate() {
+            for panic_aborts in [false, true] {
+                hash(panic_aborts);
+                assert_eq!(INVENTED.take() == 0, panic_aborts, "type {index}");
+            }
+        }
+    }
+
+    #[test]
+    fn derived_types_have_the_same_fingerprint_where_a_panic_aborts() {
+        type Derived = (Variant<Newtype<String>>, BTreeMap<u8, Vec<u8>>, Option<u8>, Tagged);
+        assert_eq!(hash::<Derived>(true), hash::<Derived>(false));
     }
 }

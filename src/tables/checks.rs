@@ -4,10 +4,8 @@
 //! a node that dropped the old name would give wrong answers.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
 
 use paxos_env::fs;
-use paxos_storage::atomic::{Access, Fsync, write_atomically};
 
 use super::database::{Database, End};
 use super::migration;
@@ -22,31 +20,45 @@ pub(super) const SAMPLE_ROWS: u64 = 16;
 /// A check of more rows than this is logged, because it delays the start.
 pub(super) const SILENT_ROWS_MAX: u64 = 10_000;
 
-/// Checks the tables, and records what this release declares.
+/// Checks the tables, also against what the previous release has declared.
 pub(super) fn check_at_startup(
     dir: &StateDir,
     schema: &Schema,
     database: &mut Database,
 ) -> io::Result<()> {
-    let dropped = Record::read(dir.join(DROPPED_FIELDS))?;
-    let declared = Record::read(dir.join(TABLE_NAMES))?;
-
     let state = State::of(database)?;
     check_rows(schema, &state, database.fingerprints())?;
 
-    let names = schema.table_names();
-    let earlier: Vec<_> = declared.text.lines().collect();
-    check_not_renamed(&earlier, &names, &state)?;
+    let tables = read_record(dir, TABLE_NAMES)?;
+    let tables: Vec<_> = tables.lines().collect();
+    check_not_renamed(&tables, &schema.table_names(), &state)?;
 
-    let migrations = Record::read(dir.join(MIGRATION_NAMES))?;
-    check_levels_are_new(schema, &migrations.text, &migration::begun(schema, &state)?)?;
-    migrations.update(&list_migrations(schema))?;
+    let levels = read_record(dir, MIGRATION_NAMES)?;
+    check_levels_are_new(schema, &levels, &migration::begun(schema, &state)?)?;
 
-    // Only release 0.1.4 reads the dropped fields, after a rollback.
-    dropped.update(&schema.droppable.join("\n"))?;
-    declared.update(&names.join("\n"))?;
     drop(state);
     database.set_fingerprints(schema.fingerprints())
+}
+
+/// Records what this release declares, once its node has started.
+pub(super) fn record_release(dir: &StateDir, schema: &Schema) -> io::Result<()> {
+    let records = [
+        (MIGRATION_NAMES, list_migrations(schema)),
+        // Only release 0.1.4 reads these, after a rollback.
+        (DROPPED_FIELDS, schema.droppable.join("\n")),
+        (TABLE_NAMES, schema.table_names().join("\n")),
+    ];
+    for (name, text) in records {
+        if read_record(dir, name)? != text {
+            dir.record(name, &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// Withdraws that record, for a release that has refused the first rows that it was given.
+pub(super) fn forget_release(dir: &StateDir) -> io::Result<()> {
+    [TABLE_NAMES, MIGRATION_NAMES].into_iter().try_for_each(|name| dir.record(name, ""))
 }
 
 /// Reads all rows of each table whose types are not those that were `checked`, and a few of the
@@ -127,33 +139,10 @@ fn check_levels_are_new(schema: &Schema, earlier: &str, begun: &[String]) -> io:
     Ok(())
 }
 
-/// A file with one name per line. A missing one is empty.
-struct Record {
-    path: PathBuf,
-    text: String,
-}
-
-impl Record {
-    fn read(path: PathBuf) -> io::Result<Self> {
-        let text = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            read => String::from_utf8_lossy(&read?).into_owned(),
-        };
-        Ok(Self { path, text })
-    }
-
-    fn update(self, text: &str) -> io::Result<()> {
-        if text == self.text {
-            return Ok(());
-        }
-
-        let temporary = self.path.with_extension("tmp");
-        write_atomically(
-            &self.path,
-            &temporary,
-            &[text.as_bytes()],
-            Access::Mode(0o600),
-            Fsync::FileAndDirectory,
-        )
+/// Reads a file with one name per line. A missing one is empty.
+fn read_record(dir: &StateDir, name: &str) -> io::Result<String> {
+    match fs::read(dir.join(name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        read => Ok(String::from_utf8_lossy(&read?).into_owned()),
     }
 }

@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use paxos_core::ids::{LogClock, Slot};
 
 use super::audit::Audited;
+use super::checks::forget_release;
 use super::database::file_bytes;
 use super::image::export;
 use super::reads::{ReadBatch, Readers};
@@ -148,7 +149,12 @@ impl<A: TableApp> Tables<A> {
 impl<A> Drop for Tables<A> {
     fn drop(&mut self) {
         self.store.wake_watchers();
-        if !self.audited.may_be_stored() {
+        if self.store.is_unused() {
+            // An `App` would refuse a directory with this file.
+            if let Err(error) = self.store.discard() {
+                tracing::warn!(%error, "cannot delete the empty tables of a refused start");
+            }
+        } else if !self.audited.may_be_stored() {
             self.store.close_unsynced();
         } else if let Err(error) = self.store.close() {
             tracing::warn!(%error, "cannot sync the tables; the next start replays the log");
@@ -276,7 +282,18 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
-        restore(Arc::clone(&self.store), slot, from, A::import).await.map_err(SnapshotError::Io)?;
+        let restored = restore(Arc::clone(&self.store), slot, from, A::import).await;
+        let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::Unsupported;
+        if restored.as_ref().is_err_and(is_refusal)
+            && self.store.is_new
+            && self.applied() == Slot::ZERO
+        {
+            let dir = self.store.dir.clone();
+            // The refusal is the error to show.
+            let _forgotten = spawn_blocking(move || forget_release(&dir)).await;
+        }
+
+        restored.map_err(SnapshotError::Io)?;
         self.audited.update(self.store.state());
         Ok(())
     }

@@ -10,9 +10,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use paxos_core::ids::Slot;
+use paxos_env::fs;
 use redb::Durability;
 
-use super::checks::{check_at_startup, check_copy};
+use super::checks::{check_at_startup, check_copy, record_release};
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::index_build;
@@ -33,6 +34,8 @@ pub(super) struct Store {
     pub(super) schema: Arc<Schema>,
     pub(super) buffer_bytes: usize,
     cache_bytes: usize,
+    /// Whether this start has created the file.
+    pub(super) is_new: bool,
     level: AtomicU32,
     watchers: Arc<Watchers>,
     current: Mutex<Current>,
@@ -68,10 +71,12 @@ impl Store {
     pub(super) fn open(dir: &StateDir, schema: Schema, memory_bytes: usize) -> io::Result<Self> {
         let buffer_bytes = memory_bytes / BUFFER_SHARE;
         let cache_bytes = memory_bytes - buffer_bytes;
+        let is_new = !fs::exists(dir.join(TABLES))?;
         let mut database = Database::open(dir, cache_bytes, schema.fingerprints())?;
         check_at_startup(dir, &schema, &mut database)?;
         index_build::update(dir, &schema, &mut database, cache_bytes)?;
         let state = State::of(&database)?;
+        record_release(dir, &schema)?;
         dir.require(&dir.join(TABLES));
 
         Ok(Self {
@@ -79,6 +84,7 @@ impl Store {
             schema: schema.into(),
             buffer_bytes,
             cache_bytes,
+            is_new,
             level: AtomicU32::new(0),
             watchers: Arc::new(Watchers::new()),
             // redb syncs the file when it opens it.
@@ -210,6 +216,11 @@ impl Store {
     /// Makes the state durable, so that the next release replays nothing, and frees the file.
     pub(super) fn close(&self) -> io::Result<()> {
         self.writer().take().map_or(Ok(()), |mut writer| self.commit(&mut writer, Slot::ZERO))
+    }
+
+    /// Returns whether the file is empty, and was made for a start that has not succeeded.
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_new && self.dir.awaits_start() && self.state().slot == Slot::ZERO
     }
 
     /// Frees the file, and leaves it as a crash would.

@@ -7,6 +7,7 @@
 
 mod checksums;
 mod files;
+mod records;
 mod replacement;
 
 use core::fmt;
@@ -79,6 +80,8 @@ struct Status {
     in_use: Option<InUse>,
     /// What the state machine has reported before its node was known.
     problems: Vec<Problem>,
+    /// The names and texts of files that wait for the start to succeed. `None` once it has.
+    records: Option<Vec<(&'static str, String)>>,
 }
 
 impl Deref for StateDir {
@@ -258,6 +261,7 @@ impl StateDir {
         mut builder: GroupBuilder<M>,
         open: impl Fn(&Self) -> io::Result<M> + Send + Sync + 'static,
     ) -> Result<Node<M>, HostError> {
+        self.status().records = Some(Vec::new());
         let reopener = Reopener { dir: self.clone(), open: Arc::new(open) };
         let open = Arc::clone(&reopener.open);
         let opening = self.off_runtime(move |dir| -> io::Result<_> {
@@ -358,7 +362,10 @@ impl StateDir {
         files: Option<Arc<dyn StateFiles>>,
     ) {
         match outcome {
-            Ok(node) if self.awaits_source() => self.attach(&node, None),
+            Ok(node) if self.awaits_source() => {
+                self.status().records = None;
+                self.attach(&node, None);
+            }
             Ok(node) => {
                 self.attach(&node, files);
                 // There is usually no such file. If a power loss brought it back, a recovery would
@@ -366,7 +373,11 @@ impl StateDir {
                 let unmark = |dir: &Self| {
                     fs::remove_file(dir.join(UNUSABLE)).and_then(|()| fs::sync_dir(dir))
                 };
-                let _removed = self.off_runtime(unmark).await;
+                let finish = move |dir: &Self| {
+                    dir.write_waiting_records();
+                    unmark(dir)
+                };
+                let _removed = self.off_runtime(finish).await;
             }
             Err(HostError::Start(StartError::SyncState(error))) if is_damage(error) => {
                 let cause = error.to_string();

@@ -194,7 +194,7 @@ pub(super) async fn wipe(cluster: &TestCluster, index: usize) {
 }
 
 /// Exports `node`'s state, deletes the cluster, and restores the export on the first node.
-async fn restore(cluster: &TestCluster, node: &Node<impl StateMachine>) {
+pub(super) async fn restore(cluster: &TestCluster, node: &Node<impl StateMachine>) {
     let scratch = Scratch::new();
     let file = scratch.path().join("backup");
     node.export(&file).await.unwrap();

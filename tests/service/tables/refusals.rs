@@ -1,0 +1,118 @@
+//! A release that is refused does not keep the right one from starting.
+
+use std::cell::Cell;
+
+use paxos::tables::{AnyTable, Migration, MoveRows, Table, TableApp, Tables, Transaction};
+use paxos::{Context, StateDir, StateMachine as _};
+use paxos_env::fs;
+use tempfile::tempdir;
+use testkit::eventually;
+
+use super::cluster::{assert_mentions, cluster, restore, state_dir};
+use super::map::apply;
+use crate::support::nodes::Words;
+use crate::support::simulation::simulate;
+
+const OLD: Table<u8, ()> = Table::new("old");
+const NEW: Table<u16, ()> = Table::new("new");
+const WIDEN: &dyn Migration = &MoveRows::new("widen", 1, OLD, NEW, |key, ()| (key.into(), ()));
+
+thread_local! {
+    static RELEASE: Cell<u32> = Cell::default();
+}
+
+/// Release 1 moves the rows. Release 2 drops the old table, and release 3 only has a higher level.
+struct Rooms;
+
+impl TableApp for Rooms {
+    type Command = u8;
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&OLD, &NEW];
+
+    fn apply(tx: &mut Transaction, _: &Context, key: u8) -> Result<(), ()> {
+        tx.insert(OLD, &key, &());
+        Ok(())
+    }
+
+    fn level() -> u32 {
+        RELEASE.get()
+    }
+
+    fn tables() -> Vec<&'static dyn AnyTable> {
+        if RELEASE.get() < 2 { Self::TABLES.to_vec() } else { vec![&NEW] }
+    }
+
+    fn migrations() -> Vec<&'static dyn Migration> {
+        if RELEASE.get() == 1 { vec![WIDEN] } else { Vec::new() }
+    }
+}
+
+#[test]
+fn backup_that_a_later_release_has_refused_opens_with_the_right_one() {
+    simulate(async {
+        let cluster = cluster();
+        let nodes = cluster.start_tables::<Rooms>().await.unwrap();
+        nodes[0].execute(7).await.unwrap().unwrap();
+        restore(&cluster, nodes[0].node().unwrap()).await;
+
+        RELEASE.set(2);
+        assert_mentions(&cluster.start_tables::<Rooms>().await.unwrap_err(), "\"old\" has rows");
+        RELEASE.set(1);
+        for node in cluster.start_tables::<Rooms>().await.unwrap() {
+            assert_eq!(node.read(|view| view.contains(OLD, &7)).await, Ok(true));
+        }
+    });
+}
+
+#[test]
+fn backup_of_an_app_that_tables_have_refused_opens_with_the_app() {
+    simulate(async {
+        let cluster = cluster();
+        let apps = cluster.start(Words::default).await.unwrap();
+        apps[0].execute("a".to_owned()).await.unwrap();
+        restore(&cluster, apps[0].node().unwrap()).await;
+
+        assert_mentions(&cluster.start_tables::<Rooms>().await.unwrap_err(), "`TableApp::import`");
+        let apps = cluster.start(Words::default).await.unwrap();
+        assert_eq!(apps[0].execute("a".to_owned()).await, Ok(2));
+    });
+}
+
+#[test]
+fn refused_rollback_keeps_the_record_of_the_release_that_ran() {
+    simulate(async {
+        RELEASE.set(3);
+        let cluster = cluster();
+        let nodes = cluster.start_tables::<Rooms>().await.unwrap();
+        eventually("the raise", async || nodes[0].node()?.raise_level(3).await.ok()).await;
+        nodes[0].node().unwrap().snapshot().await.unwrap();
+        nodes[0].node().unwrap().trim(None).await.unwrap();
+
+        RELEASE.set(2);
+        assert_mentions(&cluster.restart_tables::<Rooms>(0).await.unwrap_err(), "level");
+        assert_eq!(fs::read(state_dir(&cluster, 0).join("migration-names")).unwrap(), b"3");
+    });
+}
+
+#[tokio::test]
+async fn new_replica_that_has_refused_its_first_copy_opens_with_the_right_release() {
+    let dirs = [tempdir().unwrap(), tempdir().unwrap()];
+    let open = |index: usize, release| {
+        RELEASE.set(release);
+        Tables::<Rooms>::open(&StateDir::unmanaged(dirs[index].path())).unwrap()
+    };
+    let mut peer = open(0, 1);
+    apply(&mut peer, vec![7]).await;
+
+    open(1, 2).restore(peer.applied(), peer.snapshot().await.unwrap()).await.unwrap_err();
+    open(1, 1).restore(peer.applied(), peer.snapshot().await.unwrap()).await.unwrap();
+
+    // A replica that has run before keeps its record.
+    let other = tempdir().unwrap();
+    RELEASE.set(2);
+    let reopen = || Tables::<Rooms>::open(&StateDir::unmanaged(other.path())).unwrap();
+    drop(reopen());
+    reopen().restore_in_place(peer.applied(), peer.snapshot().await.unwrap()).await.unwrap_err();
+    assert_eq!(fs::read(other.path().join("migration-names")).unwrap(), b"2");
+}

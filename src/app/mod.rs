@@ -7,6 +7,7 @@ mod context;
 mod footprint;
 pub(crate) mod image;
 pub(crate) mod inspect;
+mod query;
 mod read;
 pub(crate) mod record;
 mod replicated;

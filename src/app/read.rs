@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use tokio::sync::oneshot;
 
+use super::query;
 use super::reply::ByteString;
 use crate::low_level::node::client::Client;
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
@@ -20,6 +21,8 @@ const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.
+///
+/// A node refuses a struct with another name for serde, and a query that uses a field which it lacks.
 pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
     /// The result of the query.
     type Answer: Serialize + DeserializeOwned;
@@ -34,7 +37,7 @@ pub struct Read<A>(Source<A>);
 
 enum Source<A> {
     Local(Arc<dyn Fn(&A) -> Answer + Send + Sync>),
-    /// The CBOR of a [`Query`].
+    /// An encoded [`Query`].
     Remote(ByteString),
 }
 
@@ -50,11 +53,18 @@ impl<A> Read<A> {
 
     /// Encodes `query` for a node whose [`QueryHandler`] is set to its type.
     pub(crate) fn of_query(query: impl Query<A>) -> Result<Self, ClientError> {
-        let encoded = cbor::encode(&query);
+        let encoded = query::encode(&query);
         drop(query);
 
         let encoded = encoded.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
         Ok(Self(Source::Remote(ByteString(encoded))))
+    }
+
+    /// Returns the read to send next, if `answer` is a refusal that another form of it may avoid.
+    pub(crate) fn revised<Q: Query<A>>(&self, answer: &Answer) -> Option<Self> {
+        let Source::Remote(ByteString(bytes)) = &self.0 else { return None };
+        let revised = query::revise::<Q>(bytes, answer.encoded.as_ref().err()?)?;
+        Some(Self(Source::Remote(ByteString(revised))))
     }
 
     pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
@@ -167,7 +177,7 @@ impl<A> QueryHandler<A> {
     /// Decodes all later remote queries as `Q`.
     pub(crate) fn set<Q: Query<A>>(&self) {
         let handler: Handler<A> = |state, query| {
-            let query = cbor::decode::<Q>(query, DEFAULT_NESTING_MAX);
+            let query = query::decode::<Q>(query);
             let query = query.map_err(|error| CodecError(format!("{UNREAD_QUERY}{error}")))?;
             cbor::encode(&query.answer(state))
         };
@@ -231,8 +241,15 @@ pub(crate) async fn query_through<
     Q: Query<A>,
     F: Future<Output = Result<Answer, ClientError>>,
 >(
-    send: impl FnOnce(Read<A>) -> F,
+    send: impl Fn(Read<A>) -> F,
     query: Q,
 ) -> Result<Q::Answer, ClientError> {
-    send(Read::of_query(query)?).await?.into_value()
+    let mut read = Read::of_query(query)?;
+    loop {
+        let answer = send(read.clone()).await?;
+        match read.revised::<Q>(&answer) {
+            Some(revised) => read = revised,
+            None => return answer.into_value(),
+        }
+    }
 }

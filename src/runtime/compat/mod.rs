@@ -16,6 +16,8 @@ use paxos_core::ids::ReplicaId;
 
 pub(crate) use self::lineage::ReleaseId;
 use self::lineage::{Lineage, Standing};
+#[cfg(feature = "service")]
+pub(crate) use self::probe::strip;
 pub(crate) use self::probe::without_defaults;
 use self::probe::{Loss, LossKind};
 use crate::runtime::wire::compat_frame::OBJECTION_BYTES_MAX;
@@ -224,6 +226,13 @@ impl Checker {
         }
         Ok(ignores_value)
     }
+}
+
+/// Fails with an objection if this release ignores a part of a query.
+#[cfg(feature = "service")]
+pub(crate) fn check_query(schema: Schema, query: &[u8]) -> Result<(), String> {
+    let copy = (schema.reencode)(query).map_err(|error| error.0)?;
+    refuse(&probe::losses(schema, query, &copy))
 }
 
 /// Returns whether every command is valid CBOR, so that some release may be able to decode it.

@@ -200,7 +200,8 @@ pub(crate) fn without_defaults(
     (stripped.bytes.len() < payload.bytes.len()).then_some(stripped)
 }
 
-fn strip(schema: Schema, command: &[u8], objection: &str) -> Result<Bytes, CodecError> {
+/// Like [`without_defaults`], for one command or query.
+pub(crate) fn strip(schema: Schema, command: &[u8], objection: &str) -> Result<Bytes, CodecError> {
     let copy = (schema.reencode)(command)?;
     let Some((sent, read)) = Items::parse(command).zip(Items::parse(&copy.bytes)) else {
         return Ok(Bytes::copy_from_slice(command));

@@ -151,16 +151,31 @@ async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
     }
 }
 
-/// Decodes the next answer. It begins again while the node's release does not understand the query.
-async fn next_understood<T: DeserializeOwned, F: Fn() -> Changes<Answer>>(
-    (mut answers, begin): (Changes<Answer>, F),
-) -> Result<Option<(T, (Changes<Answer>, F))>, ClientError> {
-    loop {
-        match answers.next().await?.into_value() {
-            Err(error) if error.is_retryable() => answers = begin(),
-            value => return Ok(Some((value?, (answers, begin)))),
+/// The answers to a [`Query`] of the state `S`.
+struct QueryStream<S, F> {
+    original: Read<S>,
+    /// The form of it that is being answered.
+    sent: Read<S>,
+    answers: Changes<Answer>,
+    begin: F,
+}
+
+impl<S, F: Fn(Read<S>) -> Changes<Answer>> QueryStream<S, F> {
+    /// Decodes the next answer. It begins again while the node's release does not understand the query.
+    async fn next<Q: Query<S>>(mut self) -> Result<Option<(Q::Answer, Self)>, ClientError> {
+        loop {
+            let answer = self.answers.next().await?;
+            if let Some(revised) = self.sent.revised::<Q>(&answer) {
+                self.sent = revised;
+            } else {
+                match answer.into_value() {
+                    Err(error) if error.is_retryable() => self.sent = self.original.clone(),
+                    value => return Ok(Some((value?, self))),
+                }
+                sleep(PAUSE_MAX).await;
+            }
+            self.answers = (self.begin)(self.sent.clone());
         }
-        sleep(PAUSE_MAX).await;
     }
 }
 
@@ -270,8 +285,10 @@ impl<A: AppType> Group<A> {
         match Read::of_query(query) {
             Ok(read) => {
                 let target = Arc::clone(&self.target);
-                let begin = move || Arc::clone(&target).answers(read.clone());
-                Changes::new(stream::try_unfold((begin(), begin), next_understood))
+                let begin = move |read| Arc::clone(&target).answers(read);
+                let answers = begin(read.clone());
+                let first = QueryStream { original: read.clone(), sent: read, answers, begin };
+                Changes::new(stream::try_unfold(first, QueryStream::next::<Q>))
             }
             Err(error) => Changes::new(stream::iter([Err(error)])),
         }

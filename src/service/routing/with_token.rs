@@ -136,10 +136,15 @@ impl<A: AppType> Group<A> {
         token: &mut SessionToken,
         query: Q,
     ) -> Result<Q::Answer, ClientError> {
-        let read = Read::of_query(query)?;
-        let answer =
-            self.record_read(token, |floor| self.target.query_versioned(floor, read)).await;
-        answer.and_then(Answer::into_value)
+        let mut read = Read::of_query(query)?;
+        loop {
+            let send = |floor| self.target.query_versioned(floor, read.clone());
+            let answer: Answer = self.record_read(token, send).await?;
+            match read.revised::<Q>(&answer) {
+                Some(revised) => read = revised,
+                None => return answer.into_value(),
+            }
+        }
     }
 }
 

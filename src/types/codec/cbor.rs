@@ -10,7 +10,7 @@ pub(crate) mod diff;
 pub(crate) mod digest;
 pub(crate) mod fields;
 pub(crate) mod fingerprint;
-mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod item;
 pub(crate) mod json;
 pub(crate) mod loss;

@@ -7,23 +7,30 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::reader::Fidelity;
 use super::{STORED_NESTING_MAX, error, fingerprint, outline, reader};
 use crate::types::codec::inspector::{Inspector, Reencoded, Schema};
-use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, Encoded};
+use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
 pub(super) fn inspector<C: Serialize + DeserializeOwned>() -> Inspector<C> {
     Inspector {
-        schema: Schema {
-            fingerprint: fingerprint::of::<C>,
-            bytes_read: bytes_read::<C>,
-            reencode: reencode::<C>,
-        },
-        decode: decode::<C>,
+        schema: schema::<C>(),
+        decode: |bytes| decode(&bytes, bytes.nesting_max().unwrap_or(STORED_NESTING_MAX)),
         has_shapes_in: outline::has_shapes_in::<C>,
     }
 }
 
-fn decode<C: Serialize + DeserializeOwned>(bytes: Encoded<'_>) -> Result<(C, bool), CodecError> {
-    let nesting_max = bytes.nesting_max().unwrap_or(STORED_NESTING_MAX);
-    let read = reader::read_with_fidelity(&bytes, nesting_max);
+pub(crate) fn schema<C: Serialize + DeserializeOwned>() -> Schema {
+    Schema {
+        fingerprint: fingerprint::of::<C>,
+        bytes_read: bytes_read::<C>,
+        reencode: reencode::<C>,
+    }
+}
+
+/// Also returns whether decoding may have ignored a part of the bytes.
+pub(crate) fn decode<C: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    nesting_max: usize,
+) -> Result<(C, bool), CodecError> {
+    let read = reader::read_with_fidelity(bytes, nesting_max);
     let (command, fidelity) = read.map_err(|fault| error::<C>("decode", fault))?;
 
     let Fidelity { has_loss, is_buffered, text_sum, .. } = fidelity;

@@ -116,6 +116,12 @@ fn take<'a>(
 }
 
 impl<'a> Item<'a> {
+    /// Splits `bytes` after their first value.
+    pub(crate) fn split_first(mut bytes: &'a [u8]) -> (Self, Self) {
+        let first = take(&mut bytes, |_, _| {}).unwrap_or(Self(&[]));
+        (first, Self(bytes))
+    }
+
     pub(crate) fn header(mut self) -> Header {
         pull(&mut self.0).map_or(Header::Break, |(header, _)| header)
     }

@@ -34,7 +34,7 @@ use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
 use crate::base::blocking::spawn_blocking;
 use crate::service::StateDir;
-use crate::types::codec::CodecError;
+use crate::types::codec::{CodecError, cbor};
 use crate::types::error::Rejection;
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::{
@@ -180,6 +180,17 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     fn is_error_reply(reply: &Self::Reply) -> bool {
         !matches!(reply.value(), Ok(Ok(_)))
+    }
+
+    fn describe_error(reply: &Self::Reply) -> String {
+        match reply.value() {
+            Ok(Ok(_)) => String::new(),
+            Ok(Err(error)) => match cbor::encode_one_way(error) {
+                Ok(bytes) => cbor::json::render(&bytes, true).to_string(),
+                Err(error) => error.0,
+            },
+            Err(reason) => reason.clone(),
+        }
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {

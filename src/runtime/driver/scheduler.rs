@@ -26,6 +26,9 @@ use crate::runtime::shared::Closing;
 use crate::types::error::Rejection;
 
 const STUCK: &str = "timer_stuck";
+const LATE: &str = "timer_late";
+/// Health reports timers that have been this late for this long.
+const LATE_REPORTED: Duration = Duration::from_secs(10);
 /// Longer than a member may take to approve a command.
 const HOLD_TIMEOUTS: u32 = 4;
 /// The least time between two commands of timers.
@@ -53,6 +56,8 @@ pub(super) struct Scheduler {
     last_step_at: Option<Time>,
     /// The last timer that was proposed or rejected.
     last: Option<Attempt>,
+    /// Since when each timer has been late by [`LATE_REPORTED`] or more.
+    late_since: Option<Time>,
     wake_at: Option<Time>,
 }
 
@@ -103,11 +108,18 @@ impl Scheduler {
 impl Driver {
     pub(super) fn on_schedule(&mut self, schedule: Schedule) {
         let scheduler = &mut self.scheduler;
-        scheduler.schedule = schedule;
-        let has_ended =
-            |last: &mut Attempt| Some(last.due) != schedule.timer && schedule.timer_errors == 0;
+        let had_errors = core::mem::replace(&mut scheduler.schedule, schedule).timer_errors > 0;
+        let has_ended = |last: &mut Attempt| {
+            (had_errors || Some(last.due) != schedule.timer) && schedule.timer_errors == 0
+        };
         if scheduler.last.take_if(has_ended).is_some() {
             self.shared.problems.clear(STUCK);
+        }
+
+        if self.scheduler.late_since.is_some()
+            && schedule.timer.is_none_or(|due| self.lateness(due) < LATE_REPORTED)
+        {
+            self.end_lateness();
         }
     }
 
@@ -123,6 +135,7 @@ impl Driver {
         if !self.leads {
             self.scheduler.timer_slot = Slot::ZERO;
             self.scheduler.step_slot = Slot::ZERO;
+            self.end_lateness();
             if self.scheduler.last.take().is_some() {
                 self.shared.problems.clear(STUCK);
             }
@@ -241,8 +254,8 @@ impl Driver {
             .and_then(|is_approved| Ok(is_approved && self.propose_approved(&timer, now)?))
         {
             Ok(false) => self.scheduler.keep(timer),
-            Ok(true) => self.on_attempt(timer.due, command, None, now),
-            Err(rejection) => self.on_attempt(timer.due, command, Some(&rejection), now),
+            Ok(true) => self.on_attempt(&timer, command, None, now),
+            Err(rejection) => self.on_attempt(&timer, command, Some(&rejection), now),
         }
     }
 
@@ -281,12 +294,15 @@ impl Driver {
     /// Delays the next attempt, if this one was rejected, or follows an error, or repeats the last. Rule W3.
     fn on_attempt(
         &mut self,
-        due: LogClock,
+        timer: &TimerCommand,
         command: Bytes,
         rejection: Option<&Rejection>,
         now: Time,
     ) {
+        let due = timer.due;
         self.end_hold();
+        self.report_lateness(due, now);
+
         let scheduler = &mut self.scheduler;
         let same = scheduler.last.take().filter(|last| last.due == due && last.command == command);
         let repeats =
@@ -302,18 +318,57 @@ impl Driver {
         if pause < PAUSE_REPORTED {
             return self.shared.problems.clear(STUCK);
         }
-        self.shared.problems.report(match rejection {
-            Some(rejection) => Problem::warning(
-                STUCK,
-                format!("the command of a timer is rejected: {rejection}"),
-                "it is tried again, and later timers wait for it",
-            ),
-            None => Problem::warning(
-                STUCK,
-                format!("`next_timer` has named a command that failed or changed nothing {repeats} times in a row"),
-                "make the command clear its timer; until then it runs ever more rarely, and later timers wait",
-            ),
-        });
+        self.report_stuck(timer, rejection, repeats);
+    }
+
+    fn report_stuck(&mut self, timer: &TimerCommand, rejection: Option<&Rejection>, repeats: u32) {
+        let outcome = match (rejection, &timer.error) {
+            (Some(rejection), _) => format!("is rejected: {rejection}"),
+            (None, Some(error)) => format!("has failed {repeats} times in a row with {error}"),
+            (None, None) => format!("has not cleared it {repeats} times in a row"),
+        };
+        let remedy = if rejection.is_some() {
+            "it is tried again, and later timers wait for it"
+        } else {
+            "make the command clear or postpone its timer; until then it runs ever more rarely, and later timers wait"
+        };
+
+        let seconds = self.lateness(timer.due).as_secs();
+        let command = match &timer.payload {
+            // Only CBOR has a checker.
+            #[cfg(feature = "service")]
+            Ok(payload) if self.shared.checker.get().is_some() => {
+                format!("command {}", crate::types::codec::cbor::json::render(&payload.bytes, true))
+            }
+            Ok(payload) => format!("command \"{}\"", payload.bytes.escape_ascii()),
+            Err(_) => "command".to_owned(),
+        };
+        let cause = format!("a timer is {seconds} s late, because its {command:.400} {outcome}");
+        self.shared.problems.report(Problem::warning(STUCK, cause, remedy));
+    }
+
+    fn lateness(&mut self, due: LogClock) -> Duration {
+        Duration::from_millis(self.stamp().clock.millis().saturating_sub(due.millis()))
+    }
+
+    /// A backlog that soon ends, as after an outage, is not reported.
+    fn report_lateness(&mut self, due: LogClock, now: Time) {
+        let lateness = self.lateness(due);
+        if lateness < LATE_REPORTED {
+            return self.end_lateness();
+        }
+
+        if now.since(*self.scheduler.late_since.get_or_insert(now)) >= LATE_REPORTED {
+            let cause = format!("timers are {} s late", lateness.as_secs());
+            let remedy = "unless one is stuck, let one command handle all that are due";
+            self.shared.problems.report(Problem::warning(LATE, cause, remedy));
+        }
+    }
+
+    fn end_lateness(&mut self) {
+        if self.scheduler.late_since.take().is_some() {
+            self.shared.problems.clear(LATE);
+        }
     }
 
     fn end_hold(&mut self) {

@@ -118,6 +118,8 @@ pub(crate) struct TimerCommand {
     pub(crate) due: LogClock,
     /// The command, or why a client could not send it now.
     pub(crate) payload: Result<Payload, Rejection>,
+    /// The error that its last attempt has returned.
+    pub(crate) error: Option<String>,
 }
 
 /// A request from a handle to the driver. It gets no reply if the driver stops first.

@@ -89,8 +89,7 @@ pub(crate) struct Applier<M: StateMachine> {
     /// What the driver was last told that the state wants.
     schedule: Schedule,
     has_timer_panicked: bool,
-    /// The number of commands of timers that have returned an error, in a row.
-    timer_errors: u32,
+    failed_timer: Option<Box<schedule::FailedTimer>>,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -132,7 +131,7 @@ impl<M: StateMachine> Applier<M> {
             recorded_slot: Slot::ZERO,
             schedule: Schedule::default(),
             has_timer_panicked: false,
-            timer_errors: 0,
+            failed_timer: None,
         }
     }
 

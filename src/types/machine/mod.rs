@@ -255,6 +255,15 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// Shows the error in such a reply to an operator.
+    #[doc(hidden)]
+    fn describe_error(_reply: &Self::Reply) -> String
+    where
+        Self: Sized,
+    {
+        String::new()
+    }
+
     /// Describes the migration that wants a step.
     #[doc(hidden)]
     fn pending_migration(&self) -> Option<MigrationStatus> {

@@ -206,6 +206,12 @@ pub(super) async fn restore(cluster: &TestCluster, node: &Node<impl StateMachine
     paxos::service::restore(&Backup::open(&file).unwrap(), &cluster.dir(0), address).unwrap();
 }
 
+/// Returns the cause of a node's problem, if it has that.
+pub(super) fn cause<A: TableApp>(node: &AppNode<Tables<A>>, name: &str) -> Option<String> {
+    let mut problems = node.node().unwrap().problems().list().into_iter();
+    problems.find(|problem| problem.name == name).map(|problem| problem.cause)
+}
+
 #[track_caller]
 pub(super) fn assert_mentions(error: &impl ToString, expected: &str) {
     assert!(error.to_string().contains(expected), "{}", error.to_string());

@@ -14,3 +14,4 @@ mod shop;
 mod simulation;
 mod storage;
 mod survivors;
+mod timers;

@@ -17,12 +17,48 @@ use crate::types::machine::{MigrationStatus, StateMachine};
 const MIGRATING: &str = "migrating";
 const MIGRATION_BLOCKED: &str = "migration_blocked";
 const TIMER_PANICKED: &str = "timer_panicked";
+/// A command that has stayed the same for this long is not computed from the log's clock.
+const STEADY_MILLIS: u64 = 1000;
+
+/// The timer that the state has named after a timer's command returned an error.
+pub(super) struct FailedTimer {
+    /// The number of errors in a row, and the last one.
+    errors: u32,
+    error: String,
+    due: LogClock,
+    /// The result of [`Applier::identify`].
+    command: Vec<u8>,
+    /// The log's clock at the first error after which the state named that command.
+    command_since: LogClock,
+    /// The log's clock at that error, and at the last change of the state.
+    failed_at: LogClock,
+    clock: LogClock,
+}
+
+impl FailedTimer {
+    /// A timer that is computed from the log's clock stays the same while it moves with that clock.
+    fn is_same(&self, due: LogClock, command: &[u8]) -> bool {
+        if due == self.due {
+            let unchanged = self.failed_at.millis().saturating_sub(self.command_since.millis());
+            return command == self.command || unchanged < STEADY_MILLIS;
+        }
+        let elapsed = self.clock.millis() - self.failed_at.millis();
+        due.millis().checked_sub(self.due.millis()) == Some(elapsed)
+    }
+}
 
 impl<M: StateMachine> Applier<M> {
     /// Call it after the state may have changed.
     pub(super) fn report_schedule(&mut self) {
-        let timer = self.next_timer().map(|(due, _)| due);
-        let timer_errors = if timer.is_some() { self.timer_errors } else { 0 };
+        let timer = self.next_timer();
+        self.failed_timer = self.failed_timer.take().filter(|failed| {
+            timer
+                .as_ref()
+                .is_some_and(|(due, command)| failed.is_same(*due, &self.identify(command)))
+        });
+
+        let timer = timer.map(|(due, _)| due);
+        let timer_errors = self.timer_errors();
         let schedule = Schedule { timer, timer_errors, step: self.next_step() };
 
         let shared = &self.inbox.shared;
@@ -43,10 +79,46 @@ impl<M: StateMachine> Applier<M> {
         let errors = replies.iter().enumerate().filter(|(_, reply)| M::is_error_reply(reply));
         let errors: Vec<_> = errors.map(|(index, _)| index).collect();
         if batch.commands().first().is_some_and(|command| command.client == SCHEDULER) {
-            self.timer_errors =
-                if errors.is_empty() { 0 } else { self.timer_errors.saturating_add(1) };
+            let error = errors.first().map(|index| M::describe_error(&replies[*index]));
+            self.failed_timer = error.and_then(|error| self.timer_after(error, batch.clock()));
+        } else if !replies.is_empty() {
+            self.note_clock(batch.clock());
         }
         self.inbox.shared.unapplied.record_errors(slot, errors);
+    }
+
+    fn timer_errors(&self) -> u32 {
+        self.failed_timer.as_ref().map_or(0, |failed| failed.errors)
+    }
+
+    fn timer_after(&mut self, error: String, clock: LogClock) -> Option<Box<FailedTimer>> {
+        let (due, command) = self.next_timer()?;
+        let command = self.identify(&command);
+        let same = self.failed_timer.as_ref().filter(|failed| failed.command == command);
+        let command_since = same.map_or(clock, |failed| failed.command_since);
+        let errors = self.timer_errors().saturating_add(1);
+        Some(Box::new(FailedTimer {
+            errors,
+            error,
+            due,
+            command,
+            command_since,
+            failed_at: clock,
+            clock,
+        }))
+    }
+
+    fn note_clock(&mut self, clock: LogClock) {
+        if let Some(failed) = &mut self.failed_timer {
+            failed.clock = failed.clock.max(clock);
+        }
+    }
+
+    /// Returns a command's bytes in sorted order, because two equal hash maps iterate differently.
+    fn identify(&self, command: &M::Command) -> Vec<u8> {
+        let mut bytes = Vec::from(self.codec.encode(command).unwrap_or_default());
+        bytes.sort_unstable();
+        bytes
     }
 
     /// A panic changes no state, so the node keeps running.
@@ -105,7 +177,13 @@ impl<M: StateMachine> Applier<M> {
     pub(super) fn send_timer_command(&mut self) {
         let slot = self.applied.max(self.included);
         let timer = self.next_timer().map(|(due, command)| {
-            Box::new(TimerCommand { slot, due, payload: self.encode_timer_command(&command) })
+            let error = self.failed_timer.as_ref().map(|failed| failed.error.clone());
+            Box::new(TimerCommand {
+                slot,
+                due,
+                error,
+                payload: self.encode_timer_command(&command),
+            })
         });
         // The driver may have stopped already.
         let _ = self.events_tx.send(WorkerEvent::Timer(timer));
@@ -126,6 +204,7 @@ impl<M: StateMachine> Applier<M> {
         let stepped = self.inbox.drive(self.machine.apply_migration_step(slot, clock, rows)).await;
         stepped.map_err(|what| StopReason::Apply { slot, what })?;
         self.note_state_change(slot);
+        self.note_clock(clock);
 
         // Rule X6.
         if self.inbox.shared.is_damaged() {

@@ -82,6 +82,22 @@ fn reservations_expire_once_through_restarts_and_orders_are_listed_in_pages() {
 }
 
 #[test]
+fn release_that_fails_is_postponed_and_holds_up_no_other() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        let node = cluster.start_tables::<Shop>().await.unwrap().remove(0);
+        let mug =
+            Command::Reserve { id: 2, customer: "bob".into(), item: "mug".into(), seconds: 2 };
+        execute_all(&node, [restock("tea", 1), reserve(1, 1), restock("tea", u32::MAX)]).await;
+        execute_all(&node, [restock("mug", 1), mug]).await;
+
+        sleep(Duration::from_secs(3)).await;
+        let found = node.read(|view| (stock(view, "mug"), orders_of(view, "ada", None).len()));
+        assert_eq!(found.await, Ok((1, 1)));
+    });
+}
+
+#[test]
 fn waiter_runs_again_only_for_the_tables_that_it_read() {
     simulate(async {
         let cluster = TestCluster::new(1).unwrap();

@@ -45,6 +45,7 @@ pub(crate) enum Command {
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum Error {
     SoldOut,
+    NoRoom,
     IdIsTaken,
     NotReserved,
 }
@@ -62,9 +63,7 @@ impl TableApp for Shop {
 
     fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<(), Error> {
         match command {
-            Command::Restock { item, count } => {
-                set_stock(tx, &item, stock(tx, &item).saturating_add(count));
-            }
+            Command::Restock { item, count } => restock(tx, &item, count)?,
             Command::Reserve { id, .. } if tx.contains(ORDERS, &id) => {
                 return Err(Error::IdIsTaken);
             }
@@ -78,9 +77,13 @@ impl TableApp for Shop {
                 tx.insert(ORDERS, &id, &Order { pay_by: None, ..order });
             }
             Command::Release { id } => {
-                let Order { item, .. } = reservation(tx, id)?;
-                tx.remove(ORDERS, &id);
-                set_stock(tx, &item, stock(tx, &item).saturating_add(1));
+                let order = reservation(tx, id)?;
+                if tx.attempt(|tx| restock(tx, &order.item, 1)).is_ok() {
+                    tx.remove(ORDERS, &id);
+                } else {
+                    let pay_by = Some(cx.now() + Duration::from_secs(60));
+                    tx.insert(ORDERS, &id, &Order { pay_by, ..order });
+                }
             }
         }
         Ok(())
@@ -94,6 +97,11 @@ impl TableApp for Shop {
 
 fn reservation(view: &View, id: u64) -> Result<Order, Error> {
     view.get(ORDERS, &id).filter(|order| order.pay_by.is_some()).ok_or(Error::NotReserved)
+}
+
+fn restock(tx: &mut Transaction, item: &str, count: u32) -> Result<(), Error> {
+    set_stock(tx, item, stock(tx, item).checked_add(count).ok_or(Error::NoRoom)?);
+    Ok(())
 }
 
 pub(crate) fn stock(view: &View, item: &str) -> u32 {

@@ -291,7 +291,7 @@ impl Transaction {
                 tx.visit(declared, &key);
                 Ok::<_, ()>(())
             };
-            self.run_command(visit).map(drop)?;
+            self.run_command(visit).map(drop).map_err(|why| self.obstacle(declared, &key, &why))?;
             progress.cursor = Some(key[PREFIX_BYTES..].to_vec());
             progress.visited += 1;
             Ok(())
@@ -304,6 +304,13 @@ impl Transaction {
         }
         self.insert(PROGRESS, declared.migration.name(), &progress);
         outcome
+    }
+
+    fn obstacle(&self, declared: DeclaredMigration, key: &[u8], why: &str) -> String {
+        let name = declared.migration.name();
+        let table = &self.schema.tables[declared.source];
+        let key = table.show_key(key);
+        format!("the migration {name:?} waits at the row {key} of {:?}: {why}", table.name)
     }
 
     fn next_keys(&self, table: &Declared, progress: &Progress, rows: u16) -> Vec<Bytes> {
@@ -367,7 +374,7 @@ impl Transaction {
         }
 
         let name = declared.migration.name();
-        let key = super::key::describe(&new.key[PREFIX_BYTES..]);
+        let key = self.schema.tables[target].show_key(&new.key);
         let why = format!("the migration {name:?} gives two rows the key {key}");
         self.or_refuse::<()>(Err(self.schema.tables[target].error(why)));
     }

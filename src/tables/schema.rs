@@ -28,6 +28,7 @@ use crate::types::error::panic_message;
 
 /// The most bytes of a key and its value together. redb takes three times as many.
 const ROW_BYTES_MAX: usize = 1 << 30;
+const SHOWN_KEY_CHARS_MAX: usize = 200;
 
 /// The value of a [`Table`]: anything that [`crate::Cbor`] can encode.
 pub trait Value: Serialize + DeserializeOwned + 'static {}
@@ -193,6 +194,12 @@ impl Declared {
 
     pub(super) fn key_as_json(&self, key: &[u8]) -> io::Result<serde_json::Value> {
         Ok(json::render(&key::with_amounts_as_text(&(self.name_key)(self, key)?)?, true))
+    }
+
+    /// Shows a key in a message, or the start of a long one.
+    pub(super) fn show_key(&self, key: &[u8]) -> String {
+        let json = self.key_as_json(key).unwrap_or_else(|_| key::describe(&key[PREFIX_BYTES..]));
+        json.to_string().chars().take(SHOWN_KEY_CHARS_MAX).collect()
     }
 
     pub(super) fn decode_row(&self, key: &[u8], row: &Row) -> io::Result<AnyRow> {

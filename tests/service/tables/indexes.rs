@@ -313,6 +313,7 @@ async fn migration_waits_at_a_key_that_two_rows_would_share() {
     step(&mut tables, 10).await;
     let status = format!("{:?}", tables.pending_migration());
     assert!(status.contains("gives two rows the key"), "{status}");
+    assert!(status.contains(r#"at the row 1002 of \"notes\""#), "{status}");
     apply(&mut tables, vec![insert(COLLIDING)]).await;
     assert_eq!(rows(&tables.view()).len(), 2, "a command that would collide is refused");
 

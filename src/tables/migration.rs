@@ -16,7 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::database::End;
-use super::key::Key;
+use super::key::{AsKey, Key};
 use super::rows::{PREFIX_BYTES, ROW_WEIGHT, Row};
 use super::schema::{AnyTable, Declared, NewRow, Schema, Table, Value, unsupported};
 use super::state::State;
@@ -125,7 +125,8 @@ impl<K: Key, V: Value, NewK: Key, NewV: Value> Migration for MoveRows<K, V, NewK
 /// field or table.
 ///
 /// Commands go on meanwhile, so from its level on they must write the new form themselves, and the
-/// function must allow for a row that already has it.
+/// function must allow for a row that already has it. For a total, which must count each row once,
+/// they ask [`View::has_passed`] instead.
 ///
 /// ```
 /// use paxos::tables::{ForEachRow, Migration, Table};
@@ -201,10 +202,64 @@ pub(crate) struct Progress {
     visited: u64,
 }
 
+/// A step in progress, during which the stored cursor is behind.
+pub(super) struct Step {
+    migration: &'static str,
+    keys: Vec<Bytes>,
+    /// The position of the key that is being visited.
+    current: usize,
+    is_last: bool,
+}
+
+impl Step {
+    /// A row that the step itself adds among its keys is never visited.
+    fn has_passed(&self, key: &[u8]) -> bool {
+        match self.keys.binary_search_by(|other| other[..].cmp(key)) {
+            Ok(position) => position < self.current,
+            Err(position) => position < self.keys.len() || self.is_last,
+        }
+    }
+}
+
 impl View {
     /// Returns whether a migration has passed all rows.
     pub fn has_migrated(&self, migration: &dyn Migration) -> bool {
         self.progress(migration).phase != Phase::Visiting
+    }
+
+    /// Returns whether a migration of `table` has passed this key, which need not have a row.
+    ///
+    /// The migration has yet to visit any other key. So if it fills a total, a command adjusts that
+    /// total exactly for the rows for which this is true. It is true for all once the migration has ended.
+    ///
+    /// Until then, a command or a read is rejected if the migration is not listed for this table.
+    pub fn has_passed<K: Key, V: Value>(
+        &self,
+        migration: &dyn Migration,
+        table: Table<K, V>,
+        key: &(impl AsKey<K> + ?Sized),
+    ) -> bool {
+        let table = self.or_unwind(self.schema.find(table));
+        self.has_passed_key(migration, table, &self.encode_bound(table, key))
+    }
+
+    fn has_passed_key(&self, migration: &dyn Migration, table: &Declared, key: &[u8]) -> bool {
+        let name = migration.name();
+        let Progress { phase, cursor, .. } = self.progress(migration);
+        // A later release need not list it any more.
+        if phase != Phase::Visiting {
+            return true;
+        }
+
+        let mut listed = self.schema.migrations.iter();
+        if !listed.any(|known| known.migration.name() == name && known.source == table.position) {
+            let why = format!("`TableApp::MIGRATIONS` lists no migration {name:?} of its rows");
+            self.or_refuse::<()>(Err(table.error(why)));
+        }
+        match self.step.as_ref().filter(|step| step.migration == name) {
+            Some(step) => step.has_passed(key),
+            None => cursor.is_some_and(|cursor| key[PREFIX_BYTES..] <= cursor[..]),
+        }
     }
 
     fn progress(&self, migration: &dyn Migration) -> Progress {
@@ -280,6 +335,9 @@ impl Transaction {
         let Some((declared, mut progress)) = self.next_migration() else { return Ok(()) };
         let keys = self.next_keys(&self.schema.tables[declared.source], &progress, rows);
         let is_last = keys.len() < rows.into();
+        let migration = declared.migration.name();
+        self.view.step =
+            Some(Box::new(Step { migration, keys: keys.clone(), current: 0, is_last }));
 
         let outcome = keys.into_iter().try_for_each(|key| {
             if progress.phase == Phase::Clearing {
@@ -294,9 +352,13 @@ impl Transaction {
             self.run_command(visit).map(drop).map_err(|why| self.obstacle(declared, &key, &why))?;
             progress.cursor = Some(key[PREFIX_BYTES..].to_vec());
             progress.visited += 1;
+            if let Some(step) = &mut self.view.step {
+                step.current += 1;
+            }
             Ok(())
         });
 
+        self.view.step = None;
         if is_last && outcome.is_ok() {
             let has_old_rows = progress.phase == Phase::Visiting && declared.target.is_some();
             progress.phase = if has_old_rows { Phase::Clearing } else { Phase::Ended };

@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::BoxFuture;
 
 use super::key::{AsKey, Key};
+use super::migration::Step;
 use super::schema::{AnyTable, Declared, Schema, Table, Value};
 use super::state::State;
 use super::watchers::{self, CLOCK, EVERYTHING, TableSet, Watchers};
@@ -36,6 +37,7 @@ pub struct View {
     pub(super) schema: Arc<Schema>,
     pub(super) level: u32,
     pub(super) is_for_command: bool,
+    pub(super) step: Option<Box<Step>>,
     /// The replica's watchers and their generation, in a read.
     pub(super) watched: Option<(Arc<Watchers>, u64)>,
     tables_read: AtomicU64,
@@ -62,6 +64,7 @@ impl View {
             schema,
             level: 0,
             is_for_command: false,
+            step: None,
             watched: None,
             tables_read: AtomicU64::new(0),
             caller: None,

@@ -133,7 +133,7 @@ async fn copy(from: &Tables<Notes>, dir: impl AsRef<Path>, release: Release) -> 
     tables
 }
 
-async fn step(tables: &mut Tables<Notes>, rows: u16) {
+pub(super) async fn step(tables: &mut Tables<impl TableApp>, rows: u16) {
     tables.apply_migration_step(tables.applied().next(), LogClock::default(), rows).await;
 }
 
@@ -222,7 +222,7 @@ fn check_index(rng: &mut Rng, view: &View, model: &Model) {
     assert!(found.eq(equal.into_iter().map(|((_, id), tags)| (id, tags))), "a lookup differs");
 }
 
-fn seeds() -> impl Iterator<Item = u64> {
+pub(super) fn seeds() -> impl Iterator<Item = u64> {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     (number("SEED", 1)..).take(number("SEEDS", 2) as usize)
 }

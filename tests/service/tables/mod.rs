@@ -15,3 +15,4 @@ mod simulation;
 mod storage;
 mod survivors;
 mod timers;
+mod totals;

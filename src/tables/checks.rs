@@ -8,10 +8,10 @@ use std::io::{self, ErrorKind};
 use paxos_env::fs;
 
 use super::database::{Database, End};
-use super::migration;
 use super::rows::Fingerprints;
 use super::schema::{Declared, Schema, unsupported};
 use super::state::State;
+use super::{migration, unique};
 use crate::operations::backup::state_files::{DROPPED_FIELDS, MIGRATION_NAMES, TABLE_NAMES};
 use crate::service::StateDir;
 
@@ -35,6 +35,7 @@ pub(super) fn check_at_startup(
 
     let levels = read_record(dir, MIGRATION_NAMES)?;
     check_levels_are_new(schema, &levels, &migration::begun(schema, &state)?)?;
+    unique::check_releases_agree(schema, &levels, level_in(&levels), &tables)?;
 
     drop(state);
     database.set_fingerprints(schema.fingerprints())
@@ -115,16 +116,20 @@ fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Res
     )))
 }
 
-/// Lists the release's level, if that is above 0, and then its migrations.
+/// Lists the release's level, if that is above 0, and then its migrations and unique indexes.
 fn list_migrations(schema: &Schema) -> String {
     let level = (schema.level > 0).then(|| schema.level.to_string());
     let names = schema.migrations.iter().map(|declared| format!("{:?}", declared.migration.name()));
-    level.into_iter().chain(names).collect::<Vec<_>>().join("\n")
+    level.into_iter().chain(names).chain(unique::list(schema)).collect::<Vec<_>>().join("\n")
+}
+
+fn level_in(record: &str) -> u32 {
+    record.lines().next().and_then(|line| line.parse().ok()).unwrap_or(0)
 }
 
 /// Refuses a new migration at a level that the previous release supports, which would ignore its steps.
 fn check_levels_are_new(schema: &Schema, earlier: &str, begun: &[String]) -> io::Result<()> {
-    let earlier_level = earlier.lines().next().and_then(|line| line.parse().ok()).unwrap_or(0);
+    let earlier_level = level_in(earlier);
     for declared in schema.migrations.iter().filter(|declared| declared.level <= earlier_level) {
         let name = declared.migration.name();
         let quoted = format!("{name:?}");

@@ -5,17 +5,21 @@
 
 use core::any::{Any, TypeId};
 use core::fmt;
-use core::ops::{Bound, RangeBounds};
+use core::ops::{Bound, Range, RangeBounds};
 use std::io;
 
 use bytes::Bytes;
 
+use super::duplicates::KeyRuns;
 use super::key::{AsKey, Borrows, Key, PAST, Prefix, TextPrefix};
 use super::order::KeyOrder;
 use super::ranges::Rows;
 use super::rows::{Bounds, ENTRY, PREFIX_BYTES, Row};
 use super::schema::{AnyTable, Declared, Table, Value, starting_with, unsupported};
 use super::view::View;
+
+/// The levels of an index that is not unique.
+const NEVER: (u32, u32) = (u32::MAX, u32::MAX);
 
 /// Finds the rows of a `Table<K, V>` by a key `I` that is derived from each. Declare it as a
 /// constant, list it in [`TableApp::INDEXES`](super::TableApp::INDEXES), and read it with
@@ -43,6 +47,8 @@ pub struct Index<I, K, V> {
     name: &'static str,
     table: Table<K, V>,
     derive: Derive<I, K, V>,
+    /// The first level at which it is unique, and the first at which it no longer is.
+    unique_levels: (u32, u32),
 }
 
 enum Derive<I, K, V> {
@@ -54,7 +60,7 @@ enum Derive<I, K, V> {
 impl<I, K, V> Index<I, K, V> {
     /// Declares an index in which each row has one key. Any number of rows may have the same.
     pub const fn new(name: &'static str, table: Table<K, V>, key: fn(&V) -> I) -> Self {
-        Self { name, table, derive: Derive::One(key) }
+        Self { name, table, derive: Derive::One(key), unique_levels: NEVER }
     }
 
     /// Declares an index that leaves out the rows for which `key` returns `None`.
@@ -63,12 +69,35 @@ impl<I, K, V> Index<I, K, V> {
         table: Table<K, V>,
         key: fn(&V) -> Option<I>,
     ) -> Self {
-        Self { name, table, derive: Derive::Optional(key) }
+        Self { name, table, derive: Derive::Optional(key), unique_levels: NEVER }
     }
 
     /// Declares an index in which a row has any number of keys, which may also come from its own key.
     pub const fn many(name: &'static str, table: Table<K, V>, keys: fn(&K, &V) -> Vec<I>) -> Self {
-        Self { name, table, derive: Derive::Many(keys) }
+        Self { name, table, derive: Derive::Many(keys), unique_levels: NEVER }
+    }
+
+    /// Refuses a write that would give a second row the same key. See
+    /// [`Transaction::try_insert`](super::Transaction::try_insert).
+    ///
+    /// For a table that an earlier release has, use [`Index::unique_from`].
+    #[must_use]
+    pub const fn unique(self) -> Self {
+        self.unique_from(0)
+    }
+
+    /// Like [`Index::unique`], from a level that is new in this release, so that all replicas
+    /// refuse the same writes. Rows that already share a key stay, and health lists those keys.
+    #[must_use]
+    pub const fn unique_from(self, level: u32) -> Self {
+        Self { unique_levels: (level, u32::MAX), ..self }
+    }
+
+    /// Lets a unique index have duplicates from this new level on. Keep it declared, because a
+    /// replay of the log must refuse the same writes.
+    #[must_use]
+    pub const fn until(self, level: u32) -> Self {
+        Self { unique_levels: (self.unique_levels.0, level), ..self }
     }
 }
 
@@ -103,6 +132,12 @@ pub trait AnyIndex: Sync + fmt::Debug {
     #[doc(hidden)]
     fn declare(&self) -> (Declared, &dyn AnyTable);
 
+    /// Returns the levels at which it is unique.
+    #[doc(hidden)]
+    fn unique_levels(&self) -> Range<u32> {
+        0..0
+    }
+
     /// Encodes the keys of `row`, which is a pair of its table's types.
     #[doc(hidden)]
     fn encode_keys(&self, keys: &Declared, row: &dyn Any) -> io::Result<Vec<Vec<u8>>>;
@@ -119,6 +154,10 @@ impl<I: Key, K: Key, V: Value> AnyIndex for Index<I, K, V> {
         keys.types = TypeId::of::<Self>();
         keys.order = KeyOrder::of_index::<I>();
         (keys, &self.table)
+    }
+
+    fn unique_levels(&self) -> Range<u32> {
+        self.unique_levels.0..self.unique_levels.1
     }
 
     fn encode_keys(&self, keys: &Declared, row: &dyn Any) -> io::Result<Vec<Vec<u8>>> {
@@ -213,6 +252,15 @@ impl<'a, I: Key, K: Key, V: Value> IndexView<'a, I, K, V> {
     /// Like [`IndexView::range`], with [borrowed](Borrows) bounds.
     pub fn between<Q: Borrows<I>>(&self, range: impl RangeBounds<Q>) -> Rows<'a, (I, K), V> {
         self.rows_in(self.view.encode_range(self.keys, &range))
+    }
+
+    /// Returns the keys that several rows have, in order. It reads the whole index.
+    pub fn duplicates(&self) -> impl Iterator<Item = I> + use<'a, I, K, V> {
+        let Self { view, keys, .. } = *self;
+        let mut runs = KeyRuns::new(&view.state, keys.bounds());
+        let entries = core::iter::from_fn(move || view.or_unwind(runs.advance()));
+        let seconds = entries.filter(|(_, count)| *count == 2);
+        seconds.map(move |(key, _)| view.or_unwind(keys.decode_key(&key)))
     }
 
     fn rows_in(&self, range: Bounds) -> Rows<'a, (I, K), V> {

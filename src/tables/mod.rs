@@ -8,6 +8,7 @@ mod audit;
 mod checks;
 mod copy;
 mod database;
+mod duplicates;
 mod file;
 mod fingerprint;
 mod image;
@@ -33,6 +34,7 @@ mod simulated;
 mod state;
 mod store;
 mod transaction;
+mod unique;
 mod view;
 mod watchers;
 
@@ -53,6 +55,7 @@ pub use self::ranges::Rows;
 pub use self::restore::AppState;
 pub use self::schema::{AnyTable, Table, Value};
 pub use self::transaction::Transaction;
+pub use self::unique::Duplicate;
 pub use self::view::View;
 use crate::app::Context;
 
@@ -104,7 +107,7 @@ pub trait TableApp: 'static {
     const TABLES: &'static [&'static dyn AnyTable];
 
     /// All indexes. A release may add or remove some, without a level: each node builds what it
-    /// lacks before it serves.
+    /// lacks before it serves. Only [uniqueness](Index::unique_from) needs a level.
     const INDEXES: &'static [&'static dyn AnyIndex] = &[];
 
     /// The migrations, in the order in which they run. Keep each until it has ended.

@@ -386,6 +386,13 @@ impl Schema {
             )));
         }
 
+        let levels = index.unique_levels();
+        if !levels.is_empty() && levels.start > self.level {
+            return Err(
+                keys.error("it is unique only from a level above `TableApp::LEVEL`; raise that")
+            );
+        }
+
         let table = self.position_of(table)?;
         self.tables[table].indexes.push(self.indexes.len());
         self.indexes.push(DeclaredIndex { keys, table, index });

@@ -16,6 +16,7 @@ use redb::Durability;
 use super::checks::{check_at_startup, check_copy, record_release};
 use super::copy::OpenCopy;
 use super::database::Database;
+use super::duplicates::Duplicates;
 use super::index_build;
 use super::rows::Summary;
 use super::schema::Schema;
@@ -60,6 +61,7 @@ struct Writer {
     database: Database,
     /// A slot that is known to be durable.
     synced: Slot,
+    duplicates: Duplicates,
 }
 
 fn absent() -> io::Error {
@@ -76,6 +78,7 @@ impl Store {
         check_at_startup(dir, &schema, &mut database)?;
         index_build::update(dir, &schema, &mut database, cache_bytes)?;
         let state = State::of(&database)?;
+        let duplicates = Duplicates::find(dir, &schema, &state)?;
         record_release(dir, &schema)?;
         dir.require(&dir.join(TABLES));
 
@@ -88,7 +91,7 @@ impl Store {
             level: AtomicU32::new(0),
             watchers: Arc::new(Watchers::new()),
             // redb syncs the file when it opens it.
-            writer: Mutex::new(Some(Writer { database, synced: state.slot })),
+            writer: Mutex::new(Some(Writer { database, synced: state.slot, duplicates })),
             current: Mutex::new(Current::of(state)),
         })
     }
@@ -163,7 +166,10 @@ impl Store {
         let mut transaction = Transaction::on(view);
         apply(&mut transaction, clock);
         let changed = transaction.written | CLOCK;
+        let duplicates = core::mem::take(&mut transaction.duplicates);
         let state = transaction.finish()?;
+        writer.duplicates.update(duplicates, &self.dir, &self.schema, &state)?;
+
         if state.weight() > self.buffer_bytes {
             self.write(&state, writer, Durability::None)?;
         } else {
@@ -249,13 +255,14 @@ impl Store {
         check_copy(&self.schema, &State::of(&database)?)?;
         index_build::update(&self.dir, &self.schema, &mut database, self.cache_bytes)?;
         let copy = State::of(&database)?;
+        let duplicates = Duplicates::find(&self.dir, &self.schema, &copy)?;
 
         let mut writer = self.writer();
         database.install(slot, &copy.summary)?;
         self.dir.require(&self.dir.join(TABLES));
 
         *self.current() = Current::of(State::of(&database)?);
-        *writer = Some(Writer { database, synced: slot });
+        *writer = Some(Writer { database, synced: slot, duplicates });
         self.wake_watchers();
         Ok(())
     }

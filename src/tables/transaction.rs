@@ -10,10 +10,12 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::TableApp;
+use super::duplicates::Duplicates;
 use super::key::{AsKey, Key};
 use super::rows::{Change, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals};
 use super::schema::{NewRow, Schema, Table, Value};
 use super::state::State;
+use super::unique::Duplicate;
 use super::view::View;
 use super::watchers::{self, TableSet};
 
@@ -31,6 +33,8 @@ pub struct Transaction {
     pub(super) view: View,
     /// The tables that were written, also by commands that were undone.
     pub(super) written: TableSet,
+    /// The keys that writes have repeated in indexes that are not unique yet.
+    pub(super) duplicates: Duplicates,
     /// The changes of the attempts in progress, oldest first.
     undo: Vec<Undo>,
     is_in_attempt: bool,
@@ -86,13 +90,21 @@ impl Transaction {
     pub(super) fn on(mut view: View) -> Self {
         view.is_for_command = true;
         view.state.layers.push(Arc::default());
-        Self { view, written: 0, undo: Vec::new(), is_in_attempt: false, spill: None }
+        Self {
+            view,
+            written: 0,
+            duplicates: Duplicates::default(),
+            undo: Vec::new(),
+            is_in_attempt: false,
+            spill: None,
+        }
     }
 
     /// Sets the value of a key.
     ///
     /// If the key or the value could not be read again, the command ends here and changes nothing.
-    /// Its caller gets [`crate::Rejection::Codec`] with the reason.
+    /// Its caller gets [`crate::Rejection::Codec`] with the reason. The same holds for a duplicate in
+    /// a unique index, which [`Transaction::try_insert`] returns instead.
     pub fn insert<K: Key, V: Value>(
         &mut self,
         table: Table<K, V>,
@@ -105,7 +117,14 @@ impl Transaction {
         }
     }
 
-    pub(super) fn insert_row(&mut self, position: usize, NewRow { key, names, row }: NewRow) {
+    pub(super) fn insert_row(&mut self, position: usize, new: NewRow) {
+        let inserted = self.try_insert_row(position, new);
+        self.or_refuse(inserted.map_err(|duplicate| self.schema.tables[position].error(duplicate)));
+    }
+
+    pub(super) fn try_insert_row(&mut self, position: usize, new: NewRow) -> Result<(), Duplicate> {
+        self.check_unique(position, &new)?;
+        let NewRow { key, names, row } = new;
         let table = &self.schema.tables[position];
         self.compare_new_key(table, &key);
 
@@ -120,6 +139,7 @@ impl Transaction {
             self.summary(table).sample_keys.insert(names, sample.to_vec());
         }
         self.write(position, key, Some(row), is_sample.then_some(names));
+        Ok(())
     }
 
     /// Removes a key, and returns its value.

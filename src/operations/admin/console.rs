@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 19] = [
+const PRIVATE_PROBLEMS: [&str; 20] = [
     "stopped",
     "state_damaged",
     "state_diverged",
@@ -47,6 +47,7 @@ const PRIVATE_PROBLEMS: [&str; 19] = [
     "backup_unverified",
     "state_repair",
     "scrub_failed",
+    "duplicate_keys",
     "migration_blocked",
     "timer_panicked",
     "timer_stuck",

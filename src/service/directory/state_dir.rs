@@ -172,6 +172,16 @@ impl StateDir {
         }
     }
 
+    /// Withdraws such a problem.
+    #[cfg(feature = "tables")]
+    pub(crate) fn clear_problem(&self, name: &str) {
+        let mut status = self.status();
+        status.problems.retain(|problem| problem.name != name);
+        if let Some(node) = status.node.upgrade() {
+            node.problems.clear(name);
+        }
+    }
+
     /// Returns whether the library runs a replica on this directory.
     pub(crate) fn is_managed(&self) -> bool {
         self.0.owner.is_some()

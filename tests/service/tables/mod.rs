@@ -16,3 +16,4 @@ mod storage;
 mod survivors;
 mod timers;
 mod totals;
+mod unique;

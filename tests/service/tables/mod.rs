@@ -7,6 +7,7 @@ mod keys;
 mod map;
 mod model;
 mod rare_rows;
+mod recipes;
 mod refusals;
 mod releases;
 mod replays;

@@ -5,7 +5,6 @@ use std::path::{Path, absolute};
 use paxos_core::ids::ClusterId;
 
 use crate::service::lineage::first_start::Wait;
-use crate::settings::{AdminSocket, Settings};
 
 /// Words commands for one node.
 pub(crate) struct Advice {
@@ -14,13 +13,6 @@ pub(crate) struct Advice {
 }
 
 impl Advice {
-    pub(crate) fn for_running(settings: &Settings, dir: &Path) -> Self {
-        match &settings.admin {
-            AdminSocket::At(socket) => Self::for_path(socket),
-            AdminSocket::InDir | AdminSocket::Off => Self::for_path(dir),
-        }
-    }
-
     pub(crate) fn for_path(path: &Path) -> Self {
         let text = absolute(path).as_deref().unwrap_or(path).display().to_string();
         let is_plain =
@@ -31,6 +23,32 @@ impl Advice {
     pub(crate) fn supersede(&self, clusters: &[ClusterId]) -> String {
         let ids: Vec<_> = clusters.iter().map(ToString::to_string).collect();
         format!("`paxosctl supersede {} {}`", self.node, ids.join(" "))
+    }
+
+    /// Explains how to choose between two running clusters. `is_ordered` says that `own` has an
+    /// explicit order against `other`, and `is_named` that `other` has any order against `own`.
+    pub(crate) fn choose(
+        &self,
+        own: ClusterId,
+        other: ClusterId,
+        is_ordered: bool,
+        is_named: bool,
+    ) -> String {
+        let choice = if is_ordered {
+            "An order replaces the other. If this lasts, stop the nodes of the obsolete one".into()
+        } else if is_named {
+            format!(
+                "To keep only this one, stop the other's nodes. To keep only the other, and give \
+                 up the writes that it lacks, run `paxosctl supersede DIR {own}` on one of its nodes"
+            )
+        } else {
+            format!(
+                "To keep only the other, move this cluster's directories away, and start its nodes \
+                 empty. To keep only this one, and give up the writes that it lacks, run {}",
+                self.supersede(&[other])
+            )
+        };
+        format!("if both clusters are wanted, give each its own peers or `cluster_name`. {choice}")
     }
 
     /// Explains why a restored or recovered node has not started.

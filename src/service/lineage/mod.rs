@@ -5,15 +5,18 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `first_start`, `verdict` | Decide, without I/O, whether a node starts and whether it stops |
+//! | `first_start`, `verdict`, `explicit_order` | Decide, without I/O, whether a node starts, stops or takes an order |
 //! | `start_checks`, `rivals` | Probe for those decisions, and act on them |
 //! | `conflict` | Stops a node that has lost |
 //! | `supersede` | Records an explicit order |
 //! | `tokens` | Keeps fencing tokens rising |
 //! | `advice` | Writes the advice for operators |
+//!
+//! `tools/model/restores` compiles the decisions and the advice, and checks them exhaustively.
 
 mod advice;
 pub(super) mod conflict;
+mod explicit_order;
 pub(super) mod first_start;
 pub(super) mod rivals;
 pub(super) mod start_checks;
@@ -32,7 +35,7 @@ use crate::service::lineage::advice::Advice;
 use crate::service::lineage::conflict::Conflict;
 use crate::service::protocol::description::Description;
 use crate::service::state::State;
-use crate::settings::Settings;
+use crate::settings::{AdminSocket, Settings};
 
 /// The most other clusters that are remembered.
 const RIVALS_MAX: usize = 16;
@@ -51,9 +54,13 @@ pub(crate) struct Disputes {
 
 impl Disputes {
     pub(crate) fn new(state: Arc<State>, settings: &Settings, dir: &Path) -> Self {
+        let path = match &settings.admin {
+            AdminSocket::At(socket) => socket,
+            AdminSocket::InDir | AdminSocket::Off => dir,
+        };
         Self {
             state,
-            advice: Advice::for_running(settings, dir),
+            advice: Advice::for_path(path),
             rivals: Mutex::default(),
             newest_membership: Mutex::default(),
             conflict: watch::Sender::new(None),

@@ -142,20 +142,9 @@ fn cause(own: ClusterId, rival: &Rival) -> String {
 }
 
 fn remedy(disputes: &Disputes, own: ClusterId, other: ClusterId) -> String {
-    let discovery = &disputes.state.discovery;
     let is_named = disputes.rival(other).is_some_and(|node| node.order_for(own).is_some());
-    let choice = if discovery.lineage.borrow().supersedes(other) {
-        "An order replaces the other. If this lasts, stop the nodes of the obsolete one".to_owned()
-    } else if is_named {
-        format!(
-            "To keep only this one, stop the other's nodes. To keep only the other, and give up \
-             the writes that it lacks, run `paxosctl supersede DIR {own}` on one of its nodes"
-        )
-    } else {
-        let command = disputes.advice.supersede(&[other]);
-        format!("To keep only this one, and give up the writes that it lacks, run {command}")
-    };
-    format!("if both clusters are wanted, give each its own peers or `cluster_name`. {choice}")
+    let is_ordered = disputes.state.discovery.lineage.borrow().supersedes(other);
+    disputes.advice.choose(own, other, is_ordered, is_named)
 }
 
 /// Makes every local replica refuse requests for as long as another cluster contests this one.

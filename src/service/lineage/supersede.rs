@@ -9,9 +9,9 @@ use crate::operations::admin::SupersedeReport;
 use crate::service::directory::Directory;
 use crate::service::directory::opened::read_replica;
 use crate::service::error::ServiceError;
-use crate::service::lineage::Disputes;
-use crate::service::protocol::description::{Description, View};
-use crate::service::protocol::orders::{Lineage, Order};
+use crate::service::lineage::{Disputes, explicit_order};
+use crate::service::protocol::description::Description;
+use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::wall_millis;
 
 const NO_CLUSTER: &str = "this node is empty; give the order to a node whose data is to be kept";
@@ -68,50 +68,17 @@ pub(crate) async fn answer(
     Ok(report)
 }
 
-/// Checks and adds the orders. `rivals` are the known nodes of those clusters.
+/// Adds the orders, and raises the floor above the tokens of `rivals`.
 fn add_orders(
     lineage: &mut Lineage,
     clusters: &[ClusterId],
     rivals: &[Description],
     is_unstarted: bool,
 ) -> Result<SupersedeReport, String> {
-    let own = lineage.cluster.ok_or(NO_CLUSTER)?;
-    let mut unknown = Vec::new();
-    for &cluster in clusters {
-        let rival = rivals.iter().find(|node| node.cluster() == Some(cluster));
-        if cluster == own {
-            return Err(format!("{own} is this node's own cluster; name the one to give up"));
-        }
-        if lineage.superseded_by == Some(cluster)
-            || rival.is_some_and(|node| node.announced_order_for(own).is_some())
-        {
-            return Err(format!(
-                "cluster {cluster} already holds an order to replace this one. Stop its nodes; or \
-                 give this data a new id with `paxosctl recover`, and repeat this command"
-            ));
-        }
-
-        let sightings = lineage.seen.iter().filter(|sighting| sighting.cluster == cluster);
-        let members = rival.and_then(Description::view).into_iter().flat_map(View::addresses);
-        let addresses: Vec<_> =
-            sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
-        let ends_wait = is_unstarted && lineage.order_for(cluster).is_some();
-        if addresses.is_empty() && !ends_wait {
-            unknown.push(cluster);
-        }
-        lineage.add(Order::explicit(cluster, addresses));
-    }
-
-    // Any explicit order lets a restored node start without a majority, but a mistyped one must not.
-    let is_waiting_restore = is_unstarted && lineage.contents.is_some();
-    if let Some(cluster) = unknown.first().filter(|_| is_waiting_restore) {
-        return Err(format!(
-            "this restored node knows no cluster {cluster}; if it waits, `paxosctl health` prints \
-             the command"
-        ));
-    }
+    let cluster = lineage.cluster.ok_or(NO_CLUSTER)?;
+    let unknown = explicit_order::add(lineage, cluster, clusters, rivals, is_unstarted)?;
 
     let floors = rivals.iter().filter_map(Description::lineage).map(|theirs| theirs.round_floor);
     lineage.raise_floor(floors.max().unwrap_or(0), wall_millis(time::system_now()));
-    Ok(SupersedeReport { cluster: own, unknown })
+    Ok(SupersedeReport { cluster, unknown })
 }

@@ -20,7 +20,7 @@ use crate::service::protocol::orders::Order;
 use crate::service::protocol::profile::Source;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Continue,
     /// Refuse requests while the two are in contact.
     Refuse,
@@ -95,7 +95,7 @@ struct Meeting<'a> {
 
 /// Judges a node of a related cluster. `round` has the latest answers to the probes of `own`, and
 /// `listed` its resolved peers.
-pub(super) fn judge(
+pub(crate) fn judge(
     own: &Description,
     other: &Description,
     round: &Round,

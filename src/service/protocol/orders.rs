@@ -31,7 +31,7 @@ pub(crate) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
 }
 
 /// An operator's decision to give up a cluster.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub(crate) struct Order {
     pub(crate) cluster: ClusterId,
     /// The member whose directory was recovered, if one was.
@@ -61,7 +61,7 @@ impl Order {
 }
 
 /// A node that was seen with the data of another cluster.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub(crate) struct Sighting {
     pub(crate) cluster: ClusterId,
     pub(crate) key: KeyPin,
@@ -76,7 +76,7 @@ impl Sighting {
 }
 
 /// The contents of `lineage.json`, which a node also tells its peers.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(default)]
 pub(crate) struct Lineage {
     /// The cluster that holds the orders, or `None` on an empty node.

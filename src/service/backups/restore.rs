@@ -186,12 +186,17 @@ impl RestoreOrder {
         self.replaces(backup.id().cluster());
     }
 
+    /// Like [`RestoreOrder::replaces_source_of`], for an exported file.
+    pub fn replaces_source_of_export(&mut self, backup: &Backup) {
+        self.replaces(backup.info().origin.cluster);
+        self.lineage.old_voters.clone_from(&backup.addresses);
+    }
+
     /// Does the work of [`restore`].
     pub fn restore(mut self, backup: &Backup) -> Result<ClusterId, ServiceError> {
         let info = backup.info();
         if self.lineage.orders.is_empty() {
-            self.replaces(info.origin.cluster);
-            self.lineage.old_voters.clone_from(&backup.addresses);
+            self.replaces_source_of_export(backup);
         }
 
         let contents = Contents {

@@ -86,13 +86,14 @@ impl Advice {
                  cluster on any contact. The others must then return with empty directories",
                 self.supersede(&[*replaced])
             ),
-            Wait::OldVoter { address, replaced } => format!(
-                "this node was restored, but its peer {} was a voter of cluster {replaced} and \
-                 does not answer. If that cluster returned, both would serve. Start that peer with \
-                 an empty directory, or remove it from `peers`. To start without it, and give up \
-                 every write since the backup, run {}",
-                address.escape_debug(),
-                self.supersede(&[*replaced])
+            Wait::OldVoters { silent, replaced } => format!(
+                "this node was restored, but most voters of cluster {replaced} do not answer, and \
+                 may be serving newer writes. To keep those, {JOIN}. If those voters are lost, \
+                 start them with empty directories, or list as many other nodes in `peers` instead. \
+                 A drill needs addresses of its own. To start without them, and give up every write \
+                 since the backup, run {}. The silent voters are {}",
+                self.supersede(&[*replaced]),
+                silent.join(", ").escape_debug()
             ),
         }
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use paxos_core::ids::ClusterId;
 use paxos_core::membership::KeyPin;
 
-use crate::service::lineage::verdict::is_outdated_contact;
+use crate::service::lineage::verdict::{has_enough_nodes, is_outdated_contact};
 use crate::service::protocol::addresses::{canonical, has_address};
 use crate::service::protocol::description::{Description, Round, View, answers};
 use crate::service::protocol::orders::{Lineage, Order, Sighting};
@@ -38,8 +38,8 @@ pub(crate) enum Wait {
     OtherData { sighting: Sighting, is_silent: bool, clusters: Vec<ClusterId> },
     /// Too few of the listed peers are known to have nothing newer.
     Majority { agreeing: usize, listed: usize, replaced: ClusterId },
-    /// The listed peer at `address` was a voter of `replaced`, which the order could not stop.
-    OldVoter { address: String, replaced: ClusterId },
+    /// A majority of the voters of `replaced` may be running, and no other nodes take their place.
+    OldVoters { silent: Vec<String>, replaced: ClusterId },
 }
 
 impl Wait {
@@ -49,8 +49,13 @@ impl Wait {
             Self::Superseded { .. } => "superseded",
             Self::OtherData { .. } => "other_data",
             Self::Majority { .. } => "no_majority",
-            Self::OldVoter { .. } => "old_voter_silent",
+            Self::OldVoters { .. } => "old_voter_silent",
         }
+    }
+
+    /// Returns further addresses whose answers may end this wait.
+    pub(crate) fn addresses_to_ask(&self) -> &[String] {
+        if let Self::OldVoters { silent, .. } = self { silent } else { &[] }
     }
 }
 
@@ -96,6 +101,10 @@ fn sighting(own: &Description, address: &str, node: &Description) -> Option<Sigh
 
 fn is_recovered_from(own: &Description, cluster: ClusterId) -> bool {
     own.source() == Source::Survivor && own.order_for(cluster).is_some()
+}
+
+fn old_voters(lineage: &Lineage) -> BTreeSet<String> {
+    lineage.old_voters.iter().map(|address| canonical(address)).collect()
 }
 
 /// One round of probes by a node that has not started.
@@ -160,6 +169,9 @@ impl Inquiry {
                 .any(|(address, node)| *address == sighting.address || node.key == sighting.key);
             !(has_answered && self.earlier.contains(&sighting.id()))
         });
+        if self.is_restored() {
+            lineage.starters = Some(self.count_starters(lineage));
+        }
     }
 
     /// Decides from a lineage that includes this round and every caller that has been answered.
@@ -199,34 +211,46 @@ impl Inquiry {
         self.check_majority(lineage).map(|()| FirstStart::Run)
     }
 
+    /// Counts this node, and those that agree at an address that `matches`.
+    fn count_agreeing(&self, matches: impl Fn(&String) -> bool) -> usize {
+        let others = self.related().filter(|(address, node)| matches(address) && self.agrees(node));
+        others.map(|(_, node)| node.key).chain([self.own.key]).collect::<BTreeSet<_>>().len()
+    }
+
+    fn count_starters(&self, lineage: &Lineage) -> usize {
+        let old = old_voters(lineage);
+        self.count_agreeing(|address| self.listed.contains(address) || old.contains(address))
+    }
+
     fn check_majority(&self, lineage: &Lineage) -> Result<(), Wait> {
         let Source::Backup { cluster, .. } = self.own.source() else { return Ok(()) };
-        let peers = || self.related().filter(|(address, _)| self.listed.contains(address));
-        let others = || peers().filter(|(_, node)| self.agrees(node));
-        let keys = others().map(|(_, node)| node.key).chain([self.own.key]);
-        let agreeing = keys.collect::<BTreeSet<_>>().len();
         if lineage.orders.iter().any(|order| order.is_explicit) {
             return Ok(());
         }
 
+        let replaced = lineage.orders.first().map_or(cluster, |order| order.cluster);
+        let peers = || self.related().filter(|(address, _)| self.listed.contains(address));
         let is_listed = peers().any(|(_, node)| node.process == self.own.process);
         let listed = (self.listed.len() + usize::from(!is_listed)).max(self.expected_peers);
+        let agreeing = self.count_agreeing(|address| self.listed.contains(address));
         if agreeing * 2 <= listed {
-            let replaced = lineage.orders.first().map_or(cluster, |order| order.cluster);
             return Err(Wait::Majority { agreeing, listed, replaced });
         }
 
-        // The order binds the old cluster only from the address of one of its voters.
-        let old: BTreeSet<_> = lineage.old_voters.iter().map(|at| canonical(at)).collect();
-        let own_addresses = self.own.view().into_iter().flat_map(View::addresses);
-        let mut starting = others().map(|(address, _)| address).chain(own_addresses);
-        let is_silent = |address: &String| !matches!(self.round.get(address), Some(Ok(_)));
-        match self.listed.iter().find(|address| old.contains(*address) && is_silent(address)) {
-            Some(address) if !starting.any(|address| old.contains(address)) => {
-                Err(Wait::OldVoter { address: address.clone(), replaced: cluster })
-            }
-            Some(_) | None => Ok(()),
+        let old = old_voters(lineage);
+        let own_addresses: Vec<_> = self.own.view().into_iter().flat_map(View::addresses).collect();
+        let is_in_place = own_addresses.iter().any(|address| old.contains(*address))
+            || peers().any(|(address, node)| old.contains(address) && self.agrees(node));
+        let is_silent = |address: &&String| !matches!(self.round.get(*address), Some(Ok(_)));
+        let silent: Vec<_> = old.iter().filter(is_silent).cloned().collect();
+        let is_apart = !is_in_place && !silent.iter().any(|address| self.listed.contains(address));
+
+        // Nodes count only if the order binds, which it does from the address of an old voter.
+        let nodes = if is_in_place { self.count_starters(lineage) } else { 0 };
+        if is_apart || has_enough_nodes(nodes, old.len(), silent.len()) {
+            return Ok(());
         }
+        Err(Wait::OldVoters { silent, replaced })
     }
 
     /// Returns whether `node` has no other data, and will tell every later restore about this one.

@@ -117,7 +117,8 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
         Verdict::Continue => {
             let floor = node.lineage().map_or(0, |lineage| lineage.round_floor);
             let is_higher = floor > discovery.lineage.borrow().round_floor;
-            if is_higher && judge(node, &own, &Round::new(), &listed) == Verdict::Yield {
+            let their_verdict = judge(node, &own, &Round::new(), &listed);
+            if is_higher && matches!(their_verdict, Verdict::Yield | Verdict::Refuse) {
                 tokens::raise_floor(state, floor).await;
             }
 

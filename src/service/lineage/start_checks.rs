@@ -95,6 +95,10 @@ pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
 
         let own = state.describe();
         let inquiry = Inquiry { own, round, listed, expected_peers, earlier: earlier.clone() };
+        if let Err(wait) = inquiry.decide(&discovery.lineage.borrow()) {
+            addresses.extend(wait.addresses_to_ask().iter().cloned());
+        }
+
         // Members that list this node call it within the delay.
         let is_complete = addresses.len() == asked && state.opened_at.elapsed() >= FOUNDING_DELAY;
         match conclude(disputes, Arc::new(inquiry), is_complete).await {

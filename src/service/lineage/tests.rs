@@ -30,11 +30,20 @@ struct Cluster {
     peers: &'static str,
     source: Source,
     orders: Vec<Order>,
+    starters: Option<usize>,
 }
 
 impl Cluster {
     fn founded(id: u8, voters: &'static str, up: &str, peers: &'static str) -> Self {
-        Self { id, voters, up: up.to_owned(), peers, source: Source::Empty, orders: Vec::new() }
+        Self {
+            id,
+            voters,
+            up: up.to_owned(),
+            peers,
+            source: Source::Empty,
+            orders: Vec::new(),
+            starters: None,
+        }
     }
 
     fn old(up: &str) -> Self {
@@ -71,7 +80,12 @@ impl Cluster {
             peers: addresses(self.peers),
             origin: Some(Origin { founded_at: self.id.into(), source: self.source }),
             connected: self.up.chars().map(id_of).collect(),
-            lineage: Some(Lineage { cluster: Some(cluster), orders, ..Lineage::default() }),
+            lineage: Some(Lineage {
+                cluster: Some(cluster),
+                orders,
+                starters: self.starters,
+                ..Lineage::default()
+            }),
             ..Profile::default()
         };
         let mut key = [self.id; 32];
@@ -117,11 +131,11 @@ fn recovery_binds_only_in_the_place_of_a_survivor_that_is_gone() {
 
     let shared_name = Cluster::founded(1, "abc", "bc", "bcx");
     assert_eq!(meet(&shared_name, &Cluster::recovered(2, "x", "bcx")), [Obey, Continue]);
-    assert_eq!(meet(&Cluster::old("bc"), &Cluster::recovered(2, "x", "abc")), [Continue, Yield]);
-    assert_eq!(meet(&Cluster::old("ba"), &Cluster::recovered(2, "c", "abc")), [Continue, Yield]);
+    assert_eq!(meet(&Cluster::old("bc"), &Cluster::recovered(2, "x", "abc")), [Continue, Refuse]);
+    assert_eq!(meet(&Cluster::old("ba"), &Cluster::recovered(2, "c", "abc")), [Continue, Refuse]);
 
     let cancelled = Cluster { orders: vec![Order::recovery(OLD, ReplicaId::new(9))], ..recovered };
-    assert_eq!(meet(&Cluster::old("bc"), &cancelled), [Continue, Yield]);
+    assert_eq!(meet(&Cluster::old("bc"), &cancelled), [Continue, Refuse]);
 }
 
 #[test]
@@ -166,14 +180,23 @@ fn restored_member_stops_for_the_old_cluster_only_on_an_order() {
 }
 
 #[test]
-fn restore_at_other_addresses_stops_neither_side() {
+fn restore_at_other_addresses_refuses_requests_while_it_meets_the_old_cluster() {
     for peers in ["x", "abc"] {
         let restored = Cluster::restored(2, "x", peers);
-        assert_eq!(meet(&Cluster::old("abc"), &restored), [Continue, Continue]);
+        assert_eq!(meet(&Cluster::old("abc"), &restored), [Continue, Refuse]);
+        assert_eq!(meet(&Cluster::old("a"), &restored), [Continue, Continue]);
     }
+}
 
-    let listing_it = Cluster::founded(1, "abc", "abc", "abcx");
-    assert_eq!(meet(&listing_it, &Cluster::restored(2, "x", "abx")), [Refuse, Continue]);
+#[test]
+fn restore_binds_a_majority_only_with_as_many_nodes_or_from_an_earlier_release() {
+    let restored = |starters| Cluster { starters, ..Cluster::restored(2, "a", "a") };
+    assert_eq!(meet(&Cluster::old("bc"), &restored(Some(1))), [Continue, Refuse]);
+    assert_eq!(meet(&Cluster::old("bc"), &restored(Some(2))), [Obey, Continue]);
+    assert_eq!(meet(&Cluster::old("bc"), &restored(None)), [Obey, Continue]);
+
+    let pair = Cluster::founded(1, "ab", "b", "ab");
+    assert_eq!(meet(&pair, &restored(Some(1))), [Obey, Continue]);
 }
 
 #[test]
@@ -244,8 +267,8 @@ fn two_clusters_never_both_stop_and_none_yields_to_a_smaller_one() {
         assert!(verdicts[1] != Yield || voters.len() <= old.voters.len(), "{old:?} {new:?}");
         if new.source == BACKUP {
             let is_in_place = old.voters.chars().any(|host| voters.contains(host));
-            assert_eq!(verdicts[1], Continue, "{old:?} {new:?}");
-            assert!(!is_in_place || verdicts[0] == Obey, "{old:?} {new:?}");
+            assert!(matches!(verdicts[1], Continue | Refuse), "{old:?} {new:?}");
+            assert!(!is_in_place || verdicts == [Obey, Continue], "{old:?} {new:?}");
         }
         stops += stopping;
     }
@@ -352,7 +375,10 @@ fn restore_waits_for_a_listed_old_voter_unless_it_starts_in_the_place_of_another
         inquire(&mut own, &mut [&mut empty("b")])
     };
 
-    assert_eq!(decide("cde"), Err(Wait::OldVoter { address: "c:1".to_owned(), replaced: OLD }));
+    for old_voters in ["cde", "abcde"] {
+        let wait = Wait::OldVoters { silent: addresses("cde"), replaced: OLD };
+        assert_eq!(decide(old_voters), Err(wait));
+    }
     for old_voters in ["acd", "bcd", "xyz", ""] {
         assert_eq!(decide(old_voters), Ok(FirstStart::Run));
     }

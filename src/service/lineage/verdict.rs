@@ -6,7 +6,7 @@
 //! - Equal addresses prove nothing, because a drill may use production's host names. Only an
 //!   explicit order binds without an answer to this node's own probes.
 //! - Without an order, no cluster stops for one with fewer voters.
-//! - A restored cluster gives way to the cluster that it replaces only on a later order.
+//! - Where an order names a cluster, either it binds that cluster or its holder refuses requests.
 
 use core::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -56,13 +56,8 @@ impl<'a> Side<'a> {
         )
     }
 
-    fn has_address_of(self, member: &Member) -> bool {
-        member.addresses.iter().any(|address| self.view.has_address(address))
-    }
-
     /// Returns the members whose place the `order` of `holder` may take: the survivor of a recovery,
-    /// if it still is a member. For a restore they are the voters, those of the backup's time, and
-    /// the listed peers, which get their votes back.
+    /// if it still is a member. For a restore they are the voters, and those of the backup's time.
     fn replaced_by(self, order: &Order, holder: Self) -> impl Iterator<Item = &'a Member> {
         let survivor = order.survivor;
         let old_voters = holder.node.lineage().map_or(&[][..], |lineage| &lineage.old_voters);
@@ -70,9 +65,14 @@ impl<'a> Side<'a> {
             Some(id) => id == member.id,
             None => {
                 self.view.membership.voter_index(member.id).is_some()
-                    || self.peers().iter().chain(old_voters).any(|at| has_address(member, at))
+                    || old_voters.iter().any(|address| has_address(member, address))
             }
         })
+    }
+
+    /// Returns the number of nodes that the operator has given this restored cluster, if known.
+    fn node_count(self) -> Option<usize> {
+        Some(self.node.lineage()?.starters?.max(self.view.membership.members().count()))
     }
 
     /// Returns whether all its voters are at the addresses of members that `other` is missing.
@@ -111,29 +111,20 @@ pub(crate) fn judge(
         return if own_order.is_some() { Verdict::Refuse } else { Verdict::Obey };
     }
 
-    let both_lead = own.view.is_leader() && other.view.is_leader();
-    if !both_lead || own_order.is_some_and(|order| meeting.will_bind(order)) || !meeting.claims() {
+    if !own.view.is_leader() || !other.view.is_leader() {
         return Verdict::Continue;
     }
-
     match (own_order, their_order) {
-        (Some(order), None) if order.is_restore() => return Verdict::Continue,
-        (None, Some(order)) if order.is_restore() && meeting.is_claimed() => {
-            return Verdict::Refuse;
-        }
-        _ => {}
+        (None, None) => meeting.without_order(),
+        (Some(order), _) if !meeting.will_bind(order) => Verdict::Refuse,
+        _ => Verdict::Continue,
     }
+}
 
-    let were_empty = [own, other].iter().all(|side| side.node.source() == Source::Empty);
-    match own.view.voter_count().cmp(&other.view.voter_count()) {
-        // A copy of this cluster does not replace it by outgrowing it.
-        Ordering::Less if their_order.is_none() => Verdict::Yield,
-        Ordering::Greater => Verdict::Continue,
-        _ if !meeting.is_claimed() => Verdict::Continue,
-        Ordering::Equal if were_empty && meeting.is_older() => Verdict::Continue,
-        Ordering::Equal if were_empty => Verdict::Yield,
-        Ordering::Less | Ordering::Equal => Verdict::Refuse,
-    }
+/// Returns whether a restore onto `nodes` nodes may replace a cluster of `voters` voters, of which
+/// `remaining` may still be running.
+pub(super) fn has_enough_nodes(nodes: usize, voters: usize, remaining: usize) -> bool {
+    remaining * 2 <= voters || nodes * 2 > voters
 }
 
 impl Meeting<'_> {
@@ -149,39 +140,70 @@ impl Meeting<'_> {
     }
 
     fn is_bound_by(&self, order: &Order) -> bool {
-        let Self { own, other, .. } = *self;
-        let voters = own.view.membership.voters();
-        let taken =
-            self.reached(other, |address| voters.iter().any(|voter| has_address(voter, address)));
-        if order.is_explicit || own.is_majority(taken.len()) {
+        let views = answers(self.round).filter_map(|(address, node)| Some((address, node.view()?)));
+        let theirs = views.filter(|(_, view)| view.cluster == self.other.view.cluster);
+        let places: Vec<_> = theirs.map(|(address, view)| (address, view.replica)).collect();
+        self.binds(order, self.other, self.own, &places)
+    }
+
+    /// Returns whether the other side will find itself bound once it has probed this one.
+    fn will_bind(&self, order: &Order) -> bool {
+        let members = self.own.view.membership.members();
+        let places: Vec<_> = members
+            .filter(|member| self.own.node.is_connected_to(member.id))
+            .flat_map(|member| member.addresses.iter().map(|address| (address, member.id)))
+            .collect();
+        self.binds(order, self.own, self.other, &places)
+    }
+
+    /// Returns whether the `order` of `new`, whose members answer at `places`, binds `old`.
+    fn binds(
+        &self,
+        order: &Order,
+        new: Side<'_>,
+        old: Side<'_>,
+        places: &[(&String, ReplicaId)],
+    ) -> bool {
+        let voters = old.view.membership.voters();
+        let at_voters =
+            places.iter().filter(|(at, _)| voters.iter().any(|voter| has_address(voter, at)));
+        let taken = at_voters.map(|(_, replica)| replica).collect::<BTreeSet<_>>().len();
+        if order.is_explicit || old.is_majority(taken) {
             return true;
+        }
+
+        let is_too_few = |nodes| !has_enough_nodes(nodes, voters.len(), voters.len() - taken);
+        if order.is_restore() && new.node_count().is_some_and(is_too_few) {
+            return false;
         }
 
         // Behind a shared name, nodes may have restarted with other addresses.
-        let is_at_peer = self.have_same_peers()
-            && !self.reached(other, |address| self.listed.contains(address)).is_empty();
-        own.replaced_by(order, other).any(|member| {
-            let is_running = own.node.is_connected_to(member.id)
-                || self.reached(own, |_| true).contains(&member.id);
-            let in_its_place = self.reached(other, |address| has_address(member, address));
-            !is_running && (is_at_peer || !in_its_place.is_empty())
+        let is_at_peer =
+            self.have_same_peers() && places.iter().any(|(at, _)| self.listed.contains(at));
+        let is_holder = new.view.cluster == self.own.view.cluster;
+        let answered = self.reached(old, |_| true);
+        old.replaced_by(order, new).filter(|member| !answered.contains(&member.id)).any(|member| {
+            let is_at_address = places.iter().any(|(at, _)| has_address(member, at));
+            if old.node.is_connected_to(member.id) {
+                // After a pause, the other side still reports the connections that it had before.
+                is_at_address && is_holder
+            } else {
+                is_at_address || is_at_peer
+            }
         })
     }
 
-    /// Returns whether the other side will find itself bound once it has probed this one. Its list
-    /// of connected members does not count, because that is outdated after a pause.
-    fn will_bind(&self, order: &Order) -> bool {
+    /// Rule J15.
+    fn without_order(&self) -> Verdict {
         let Self { own, other, .. } = *self;
-        if order.is_explicit || other.has_most_voters(|voter| own.has_address_of(voter)) {
-            return true;
+        let were_empty = [own, other].iter().all(|side| side.node.source() == Source::Empty);
+        match own.view.voter_count().cmp(&other.view.voter_count()) {
+            _ if !self.claims() => Verdict::Continue,
+            Ordering::Less => Verdict::Yield,
+            Ordering::Equal if self.is_claimed() && !were_empty => Verdict::Refuse,
+            Ordering::Equal if self.is_claimed() && !self.is_older() => Verdict::Yield,
+            Ordering::Equal | Ordering::Greater => Verdict::Continue,
         }
-
-        let is_at_peer =
-            self.have_same_peers() && self.listed.iter().any(|peer| own.view.has_address(peer));
-        other.replaced_by(order, own).any(|member| {
-            (is_at_peer || own.has_address_of(member))
-                && !self.reached(other, |_| true).contains(&member.id)
-        })
     }
 
     /// Returns whether this cluster's addresses or peers show that it was meant to be the other.

@@ -88,6 +88,9 @@ pub(crate) struct Lineage {
     /// The addresses of the voters when that backup was taken, if it has them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) old_voters: Vec<String>,
+    /// The number of nodes that the restore started with. Releases before 0.1.6 record none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) starters: Option<usize>,
     /// The lowest round that gives a fencing token.
     pub(crate) round_floor: u64,
     /// What this node saw while it was empty or had not started.
@@ -150,6 +153,7 @@ impl Lineage {
         if self.old_voters.is_empty() {
             self.old_voters.clone_from(&other.old_voters);
         }
+        self.starters = self.starters.or(other.starters);
         self.round_floor = self.round_floor.max(other.round_floor);
     }
 
@@ -162,6 +166,7 @@ impl Lineage {
         Self {
             cluster: Some(cluster),
             orders: orders.collect(),
+            starters: self.starters,
             round_floor: self.round_floor,
             ..Self::default()
         }

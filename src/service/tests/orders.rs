@@ -204,10 +204,64 @@ fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
         service::restore(&backup, &site.dir(3), &site.addresses[3]).unwrap();
 
         let new = join_all([3, 4].map(|node| start(site.listing(node, &[2, 3, 4])))).await;
-        waits_because(&new[0], "was a voter of cluster").await;
+        waits_because(&new[0], "most voters of cluster").await;
         follow_advice(&new[0]).await;
         assert_eq!(count(&new[0], "first").await, 1);
         loses_conflict(&site.open(2).await).await;
+    });
+}
+
+/// **J16** If a restored node has or lists the address of an old voter, it waits while a majority of
+/// the old voters is silent, unless as many nodes start, one of them at such an address.
+#[test]
+fn j16_restored_seed_waits_for_the_old_voters_although_it_lists_only_itself() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        let backup = export(&site, &old[0]).await;
+        say(&old[1], "first").await;
+        stop(&old).await;
+        restore(&site, 0, &backup);
+
+        let seed = start(site.listing(0, &[0])).await;
+        waits_because(&seed, "most voters of cluster").await;
+        let returned = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        waits_because(&seed, "has other data").await;
+        assert_eq!(say(&returned[0], "first").await, 3);
+
+        // The manual's restore needs no further command, even if all nodes list only the seed.
+        stop(&[seed]).await;
+        site.wipe(1, &returned[0]).await;
+        site.wipe(2, &returned[1]).await;
+        restore(&site, 0, &backup);
+        let new = join_all((0..3).map(|node| start_ready(site.listing(node, &[0])))).await;
+        assert_eq!(count(&new[2], "first").await, 1);
+    });
+}
+
+#[test]
+fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() {
+    simulate(async {
+        let site = Site::new().await;
+        let open = |node| start_ready(site.listing(node, &[0]));
+        let seed = open(0).await;
+        say(&seed, "first").await;
+        let backup = export(&site, &seed).await;
+        let old = [seed, open(1).await, open(2).await];
+        join_all(old.iter().map(|node| has_voters(node, &[1, 2, 3]))).await;
+        say(&old[1], "first").await;
+        stop(&old).await;
+        restore(&site, 0, &backup);
+
+        let seed = open(0).await;
+        let returned = join_all((1..=2).map(open)).await;
+        reports(&seed, "requests are refused").await;
+        seed.read(|words| words.0.len()).await.unwrap_err();
+        assert_eq!(say(&returned[0], "first").await, 3);
+
+        follow_advice(&seed).await;
+        join_all(returned.iter().map(loses_conflict)).await;
+        assert_eq!(say(&seed, "first").await, 2);
     });
 }
 
@@ -240,7 +294,7 @@ fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
 }
 
 #[test]
-fn recovery_drill_on_a_copy_stops_itself_when_it_meets_production() {
+fn recovery_drill_on_a_copy_refuses_requests_when_it_meets_production() {
     simulate(async {
         let site = Site::new().await;
         let production = site.founded().await;
@@ -249,7 +303,9 @@ fn recovery_drill_on_a_copy_stops_itself_when_it_meets_production() {
         recover(&site, 3);
         start_ready(site.listing(3, &[3])).await.shutdown().await.unwrap();
 
-        loses_conflict(&start(site.settings(3).advertise(&site.addresses[3])).await).await;
+        let drill = start(site.settings(3).advertise(&site.addresses[3])).await;
+        reports(&drill, "requests are refused").await;
+        drill.execute("refused".to_owned()).await.unwrap_err();
         assert_eq!(say(&production[1], "first").await, 2);
     });
 }

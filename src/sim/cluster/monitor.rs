@@ -104,7 +104,7 @@ fn note_exit(site: &Site, node: &Node, error: &ServiceError, has_opened: bool) {
         && has_opened
     {
         let is_ordered = text.contains("an operator has replaced");
-        site.check(site.lineage.borrow().check_stop(node, loser, winner, is_ordered));
+        site.check(site.lineage.borrow().check_stop(node, &site.nodes, loser, winner, is_ordered));
     }
     if !is_explained(&text, |action| site.has_begun(action)) {
         let detail = format!("{node}: {text}");

@@ -150,7 +150,7 @@ async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
 async fn load_export(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
     let backup = Backup::open(path).map_err(|error| error.to_string())?;
     backup.check_application("consistent-core").map_err(|error| error.to_string())?;
-    order.replaces(backup.info().origin.cluster);
+    order.replaces_source_of_export(&backup);
 
     let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
     backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;

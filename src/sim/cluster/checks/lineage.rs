@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::{Member, Membership};
 
-use crate::sim::cluster::node::{Node, Seen};
+use crate::sim::cluster::node::{Node, Role, Seen};
 use crate::sim::cluster::outcome::{Broken, Check};
 
 /// The time without faults in which two clusters that can reach each other must have decided.
@@ -306,10 +306,31 @@ impl Lineage {
         ))
     }
 
+    /// Returns whether `node` stopped for a restore that cannot have had as many nodes as a majority
+    /// of its voters, although such a majority has kept its data.
+    fn is_outnumbered(&self, restored: &Cluster, node: &Node, nodes: &[Node]) -> bool {
+        let run = node.run.borrow();
+        let seen = run.as_ref().and_then(|run| run.seen.as_ref());
+        let Some((own, first)) = seen.zip(restored.attempts.first()) else { return false };
+        let (intact, others): (Vec<_>, Vec<_>) =
+            nodes.iter().filter(|other| other.role.get() != Role::Unused).partition(|other| {
+                let held = other.data.borrow().member_since;
+                held.is_some_and(|(cluster, since)| cluster == own.cluster && since < first.at)
+            });
+
+        let voters = own.membership.voters();
+        let kept = voters.iter().filter(|voter| intact.iter().any(|other| is_at(voter, other)));
+        restored.origin == Origin::Restored
+            && !self.superseded.contains(&own.cluster)
+            && kept.count() * 2 > voters.len()
+            && others.len().max(restored.voters_max) * 2 <= voters.len()
+    }
+
     /// Checks that `node` was right to stop its cluster, `loser`, for `winner`.
     pub(crate) fn check_stop(
         &self,
         node: &Node,
+        nodes: &[Node],
         loser: ClusterId,
         winner: ClusterId,
         is_ordered: bool,
@@ -330,6 +351,8 @@ impl Lineage {
             "a drill stopped another cluster"
         } else if is_ordered && !self.may_name(winner, loser) {
             "a cluster stopped for an order that nobody gave"
+        } else if is_ordered && self.is_outnumbered(theirs, node, nodes) {
+            "a majority stopped for a restore onto fewer nodes"
         } else if !is_ordered && has_replaced_winner {
             "a recovered cluster stopped for the one that it replaces"
         } else if !is_ordered && own.origin == Origin::Restored && own.parent == Some(winner) {

@@ -158,7 +158,8 @@ pub(super) fn for_waiting(name: &str, text: &str) -> Option<Remedies> {
         "several_clusters" => &[(CorrectSettings, 10), (AbandonOthers, 11)],
         "superseded" | "copied_directory" => &[(Rejoin, 2)],
         "other_data" => &[(JoinChosen, 3), (Supersede, 3), (AbandonOthers, 10)],
-        "no_majority" | "old_voter_silent" => &[(CorrectSettings, 3), (Supersede, 5)],
+        "no_majority" => &[(CorrectSettings, 3), (Supersede, 5)],
+        "old_voter_silent" => &[(CorrectSettings, 3), (JoinChosen, 5), (Supersede, 5)],
         _ => return None,
     })
 }

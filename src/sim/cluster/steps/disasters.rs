@@ -127,8 +127,28 @@ async fn end_outage(site: &Site, outage: Outage<'_>, nodes: &[&Node], rng: &mut 
     outage.end();
 }
 
+/// Restores on one node that lists only itself, while the others are away with their data.
+async fn restore_seed(site: &Site, saved: &Saved, rng: &mut Rng) -> Done {
+    let mut others = site.shuffled(rng);
+    let seed = others.pop()?;
+    site.move_directory_away(seed);
+    let is_restored = site.restore(seed, saved).await.is_ok();
+
+    let outage = Outage::any(site, &others, rng);
+    site.start_with(seed, Config { peers: vec![seed.address()], ..site.config() });
+    becomes_ready(site, seed).await;
+    end_outage(site, outage, &others, rng).await;
+    Some(is_restored)
+}
+
 pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
+    // A copy draws this, so that the pinned seeds keep their other restores.
+    let is_of_seed = rng.clone().fork().chance(200);
     let saved = &pick_backup(site, rng).await?;
+    if is_of_seed {
+        return restore_seed(site, saved, rng).await;
+    }
+
     let mut nodes = site.shuffled(rng);
     let any_count = rng.between(1, nodes.len() as u64) as usize;
     let others = nodes.split_off(*rng.pick(&[1, any_count, any_count, nodes.len()]));

@@ -40,6 +40,8 @@ pub(crate) enum Layer {
     ModelLeases,
     /// Random walks through the world that combines all features.
     ModelWalks,
+    /// The small world of the model of restores.
+    ModelRestores,
     /// The tests of the log.
     Log,
     /// The unit tests of the host.
@@ -52,7 +54,7 @@ pub(crate) enum Layer {
     Store,
 }
 
-const ALL: [Layer; 21] = [
+const ALL: [Layer; 22] = [
     Layer::Compile,
     Layer::Rules,
     Layer::Properties,
@@ -69,6 +71,7 @@ const ALL: [Layer; 21] = [
     Layer::ModelReads,
     Layer::ModelLeases,
     Layer::ModelWalks,
+    Layer::ModelRestores,
     Layer::Log,
     Layer::HostUnit,
     Layer::Host,
@@ -95,6 +98,7 @@ impl fmt::Display for Layer {
             Self::ModelReads => "model-r",
             Self::ModelLeases => "model-l",
             Self::ModelWalks => "model-w",
+            Self::ModelRestores => "model-restores",
             Self::Log => "log",
             Self::HostUnit => "host-unit",
             Self::Host => "host",
@@ -269,6 +273,7 @@ impl Layer {
                 Tests { only: &[SEEDS_OF_LOG], seeded: &SEEDED_OF_LOG, seeds, ..of(log, it) }
             }
             Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, both) },
+            Self::ModelRestores => of("paxos-model-restores", &["--bins"]),
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
             Self::Quic => of("paxos-transport-quic", both),

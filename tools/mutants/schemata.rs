@@ -13,16 +13,14 @@ use crate::source::{Change, Function, Sources, splice};
 /// The environment variable that holds the number of the active mutant.
 pub(crate) const VARIABLE: &str = "MUTANT";
 
-/// Code appended to each crate root.
-const SWITCH: &str = "
-/// Returns the number of the active mutant.
-pub(crate) fn mutant() -> usize {
+/// An expression for the number of the active mutant. It names nothing in its crate, because the
+/// models compile single files of the library.
+const SWITCH: &str = "{
     static NUMBER: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
         std::env::var(\"MUTANT\").ok().and_then(|text| text.parse().ok()).unwrap_or(usize::MAX)
     });
     *NUMBER
-}
-";
+}";
 
 /// A line range of a generated file, and the mutants that it belongs to.
 type Place = (Range<usize>, Vec<usize>);
@@ -89,11 +87,6 @@ impl<'a> Schemata<'a> {
             self.places.insert(file.clone(), places);
             woven.insert(file.clone(), text);
         }
-        let roots: BTreeSet<PathBuf> = self.files.iter().map(|file| root_of(file)).collect();
-        for root in roots {
-            let text = woven.remove(&root).unwrap_or_else(|| self.sources.0[&root].text.clone());
-            woven.insert(root, text + SWITCH);
-        }
         woven
     }
 
@@ -118,7 +111,7 @@ impl<'a> Schemata<'a> {
                 None => (String::new(), "{", "}", "}"),
             };
             // Writing to a string cannot fail.
-            let _ = writeln!(out, "{header} {before} match crate::mutant() {{");
+            let _ = writeln!(out, "{header} {before} match {SWITCH} {{");
             for (mutant, body) in variants {
                 let start = line(&out);
                 let _ = writeln!(out, "{mutant} => {open}{body}{close}");
@@ -193,12 +186,6 @@ fn blames(output: &str) -> impl Iterator<Item = Blame<'_>> {
         let (file, line) = (parts.next()?, parts.next()?.parse::<usize>().ok()?);
         Some(Blame { error, file, line: line - 1 })
     })
-}
-
-/// Returns the crate root of the package that contains `file`.
-fn root_of(file: &Path) -> PathBuf {
-    let sources = file.ancestors().find(|dir| dir.ends_with("src"));
-    sources.unwrap_or(Path::new("src")).join("lib.rs")
 }
 
 /// Returns the `Iterator` bound of a function that returns `impl Iterator`.

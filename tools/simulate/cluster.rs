@@ -471,7 +471,7 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn backup_is_restored_if_the_only_intact_replica_cannot_catch_up() {
+    fn cluster_is_recovered_if_the_only_intact_replica_cannot_catch_up() {
         assert_passes_on_disk(151_000_219);
     }
 

@@ -221,7 +221,7 @@ impl Driver {
                 #[cfg(all(feature = "service", feature = "sim"))]
                 Control::Campaign => self.replica.campaign_now(now),
                 #[cfg(feature = "service")]
-                Control::CommitApplied => self.replica.commit_applied(self.applied_earlier(), now),
+                Control::CommitApplied => self.replay_as_survivor(now),
                 #[cfg(feature = "service")]
                 Control::RaiseRound(floor) => self.replica.raise_round(floor, now),
                 #[cfg(feature = "service")]

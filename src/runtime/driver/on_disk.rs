@@ -50,6 +50,8 @@ pub(super) struct OnDisk {
     failed_at: Option<Time>,
     /// The prefix of a lagging peer that keeps the log over its budget, and since when.
     blocked: Option<(Slot, Time)>,
+    /// Whether a forced recovery has chosen this replica, so that no leader will extend its replay.
+    is_survivor: bool,
 }
 
 impl OnDisk {
@@ -71,6 +73,7 @@ impl OnDisk {
             image_bytes: 0,
             failed_at: None,
             blocked: None,
+            is_survivor: false,
         }
     }
 

@@ -55,20 +55,6 @@ impl Driver {
         self.records = Some(Box::new(RecordSchedule { recorder, budget, step, needs_turn }));
     }
 
-    /// Returns the last slot that an earlier incarnation is known to have applied from its own log.
-    /// The record of a state in memory does not show that (D8).
-    #[cfg(feature = "service")]
-    pub(super) fn applied_earlier(&self) -> Slot {
-        use crate::base::audit::Replay;
-
-        let snapshots = &self.snapshots;
-        let is_from_log = snapshots.on_disk.is_some() && snapshots.unrestorable.is_empty();
-        match self.shared.standing.get().map(|standing| standing.record().replay) {
-            Some(Replay::Pending(recorded)) if is_from_log => recorded,
-            Some(_) | None => snapshots.self_applied,
-        }
-    }
-
     pub(super) fn tend_records(&mut self, now: Time) {
         let Some(schedule) = &mut self.records else { return };
         match schedule.step {

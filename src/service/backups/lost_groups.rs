@@ -62,7 +62,12 @@ pub(super) struct Extent {
 
 pub(super) fn extent_here(groups: &Groups, group: GroupId) -> Option<Extent> {
     let status = groups.running(group)?.shared().status();
-    let arriving = status.snapshots.receiving.map_or(Slot::ZERO, |snapshot| snapshot.slot);
+    // A download from a lost peer stays open.
+    let arriving = status.snapshots.receiving.filter(|snapshot| {
+        snapshot.held_bytes >= snapshot.bytes
+            || status.replica.connected_peers.contains(&snapshot.from)
+    });
+    let arriving = arriving.map_or(Slot::ZERO, |snapshot| snapshot.slot);
     Some(Extent {
         trimmed: status.replica.trimmed,
         committed: status.replica.committed.max(arriving),
@@ -161,9 +166,15 @@ async fn is_stranded(
     let groups = running_groups(state)?;
     let mut intact_through = Slot::ZERO;
     let mut damaged = Vec::new();
-    for host in state.up_members() {
-        // A host of an earlier release may have the missing slots.
-        let Ok(reply) = ask(groups, host, Call::Extent(group)).await else { return Ok(false) };
+    let mut hosts = groups.hosts_of(group).await.map_err(text)?;
+    hosts.retain(|host| state.up_members().contains(host));
+    for host in hosts {
+        let reply = ask(groups, host, Call::Extent(group)).await.map_err(|error| {
+            format!(
+                "cannot tell whether {group} can repair its damaged replicas: {error}; if {host} \
+                 runs an earlier release, upgrade it"
+            )
+        })?;
         let extent: Option<Extent> = postcard::from_bytes(&reply).map_err(text)?;
         if host_reports.damaged.contains(&(group, host)) {
             damaged.extend(extent);
@@ -185,15 +196,15 @@ async fn examine(
     let groups = running_groups(state)?;
     let placement = groups.catalog().entry(group).map_err(text)?.placement(group);
     let (live, lost) = host_reports.split_voters(state, group)?;
-    let is_stranded = is_stranded(state, group, host_reports).await?;
+    let is_stranded = is_stranded(state, group, host_reports).await == Ok(true);
     if live.len() > lost.len() && !is_stranded {
         return Ok(None);
     }
 
     let is_damaged = |host: &ReplicaId| host_reports.damaged.contains(&(group, *host));
     // Such voters still elect a leader, which an empty joiner follows without ever getting a state.
-    let are_all_damaged = live.is_empty() && (is_stranded || lost.iter().all(is_damaged));
-    let counts = |replica: &ReplicaState| !are_all_damaged || replica.committed > Slot::ZERO;
+    let has_no_source = is_stranded || (live.is_empty() && lost.iter().all(is_damaged));
+    let counts = |replica: &ReplicaState| !has_no_source || replica.committed > Slot::ZERO;
 
     let hosts: BTreeSet<_> =
         groups.hosts_of(group).await.map_err(text)?.into_iter().chain(live).collect();
@@ -240,8 +251,15 @@ pub(super) async fn recover(
     let all = || groups.catalog().entries().map(|(group, _)| group).collect();
     let host_reports = HostReports::collect(state, groups).await;
     let mut reports = Vec::new();
-    for group in request.only.map_or_else(all, |group| vec![groups.current_id(group)]) {
+    let candidates = request.only.map_or_else(all, |group| vec![groups.current_id(group)]);
+    for &group in &candidates {
         reports.extend(examine(state, group, &host_reports).await?);
+    }
+    if reports.is_empty() {
+        // An empty list must not hide that a host could not be asked.
+        for group in candidates {
+            is_stranded(state, group, &host_reports).await?;
+        }
     }
     if !reports.is_empty() && groups.hosts.level().library < catalog::LEVEL {
         return Err("this cluster's level was not raised after its upgrade, so its groups cannot \
@@ -292,9 +310,8 @@ async fn recover_one(
         }
         (None, None) if request.allow_empty => {
             // A replica that is starting, or has stopped, may still have the data.
-            if let Some(host) = host_reports.split_voters(state, group)?.0.pop() {
-                return Err(not_running(host));
-            }
+            check_live_voters_run(groups, group, host_reports.split_voters(state, group)?.0)
+                .await?;
             Seed::Empty
         }
         (None, None) => return Err("no replica of it runs; use --from or --allow-empty".to_owned()),

@@ -20,9 +20,8 @@ use crate::service::protocol::addresses::has_address;
 use crate::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The wait before a node takes a name that another member has. Usually DNS is wrong, and not the
-/// membership.
-const TAKEN_NAME_DELAY: Duration = Duration::from_secs(30);
+/// The time that DNS gets to correct itself, before a node takes a name that another member has.
+const DNS_DELAY: Duration = Duration::from_secs(30);
 
 /// Runs until it is cancelled. It sends nothing while a confirmed name keeps its DNS records.
 pub(crate) async fn keep_correct(
@@ -46,19 +45,23 @@ pub(crate) async fn keep_correct(
         let Some(&name) = names.iter().find(|name| has_address(own, name)) else { continue };
 
         let current = Some((name, peers::records(&state.endpoint, name).await));
-        // Behind NAT, only others may be able to reach this node. A leader may have nobody to ask.
-        if current == confirmed
-            || is_own_address(state, name).await
-            || (!state.connected().is_empty() && ask_members(members, &view, name).await.is_ok())
-        {
+        if current == confirmed || is_own_address(state, name).await {
             confirmed = current;
             wrong_since = None;
             continue;
         }
 
+        // Behind NAT, only others may be able to reach this node. Their DNS records may also be
+        // older, so they are asked again. A leader may have nobody to ask.
+        if !state.connected().is_empty() && ask_members(members, &view, name).await.is_ok() {
+            wrong_since = None;
+            sleep(DNS_DELAY).await;
+            continue;
+        }
+
         let Some(address) = listed_address(state).await else { continue };
         let wrong_for = wrong_since.get_or_insert_with(Instant::now).elapsed();
-        if (!view.has_address(&address) || wrong_for >= TAKEN_NAME_DELAY)
+        if (!view.has_address(&address) || wrong_for >= DNS_DELAY)
             && let Err(error) = move_to(members, node, &view, own, &address).await
         {
             tracing::warn!(%error, "{address} leads to this node, but cannot replace {name} yet");

@@ -236,6 +236,11 @@ impl Standing {
         !self.is_unverified && !self.has_lost() && !self.has_changed_replay()
     }
 
+    /// Returns the slot of the record that the replay has yet to reach.
+    pub(crate) fn awaited_record(&self) -> Option<Slot> {
+        if let Replay::Pending(head) = self.replay { Some(head.slot) } else { None }
+    }
+
     /// Returns why no snapshot or digest may come from the replayed state. Rules H15 and H20.
     pub(crate) fn replay_objection(&self) -> Option<&'static str> {
         match self.replay {
@@ -479,7 +484,7 @@ impl Standing {
 
     /// Notes that the state now comes from a peer's snapshot of `slot`.
     pub(crate) fn on_restored(&mut self, slot: Slot) {
-        if !matches!(self.replay, Replay::Pending(head) if head.slot > slot) {
+        if self.awaited_record().is_none_or(|recorded| recorded <= slot) {
             self.replay = Replay::Unchecked;
         }
         self.restored = slot;

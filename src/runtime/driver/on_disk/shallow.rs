@@ -39,10 +39,25 @@ impl Driver {
         }
     }
 
-    /// Fails the requests once the replay has ended, because only a quorum can take it further.
+    /// Commits the slots that an earlier incarnation is known to have applied from its own log. The
+    /// record of a state in memory does not show that (D8).
+    #[cfg(feature = "service")]
+    pub(in crate::runtime::driver) fn replay_as_survivor(&mut self, now: Time) {
+        use crate::base::audit::Standing;
+
+        let mut recorded = None;
+        if let Some(on_disk) = &mut self.snapshots.on_disk {
+            on_disk.is_survivor = true;
+            let audit = self.shared.audit.get().filter(|_| self.snapshots.unrestorable.is_empty());
+            recorded = audit.and_then(|audit| audit.standing(Standing::awaited_record));
+        }
+        self.replica.commit_applied(recorded.unwrap_or(self.snapshots.self_applied), now);
+    }
+
+    /// Fails the requests to a survivor whose replay has ended.
     fn refuse_syncs(&mut self, objection: &str) {
         let Some(on_disk) = &mut self.snapshots.on_disk else { return };
-        if self.intake.reported >= on_disk.maker.next_includes {
+        if on_disk.is_survivor && self.intake.reported >= on_disk.maker.next_includes {
             for request in on_disk.maker.next.drain(..) {
                 // The caller may have stopped waiting.
                 let _ = request.send(Err(MakeSnapshotError::Failed(objection.to_owned())));

@@ -86,8 +86,9 @@ impl StateDir {
         node.problems.report(Problem::unready(
             STATE_DAMAGED,
             format!("the files in {} are damaged: {what}", self.display()),
-            "they are replaced once an intact replica runs and has caught up; if none does, repair \
-             them, delete paxos-damaged among them and restart, or restore a backup",
+            "they are replaced once an intact replica runs and has caught up. If it cannot catch \
+             up, see `paxosctl recover-groups`, or `paxosctl recover` for the main group. If there is \
+             none, repair them, delete paxos-damaged among them and restart, or restore a backup",
         ));
 
         node.set_damaged(true);

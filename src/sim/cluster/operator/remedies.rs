@@ -8,7 +8,7 @@ use paxos_core::ids::{ClusterId, ReplicaId};
 use self::Remedy::{
     AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, Decommission, JoinChosen, KeepState,
     ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
-    RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver,
+    RepeatRecovery, RepeatRestore, ReplaceIfNoneCurrent, Restart, RestartFounders, StartOver,
     Supersede, Upgrade,
 };
 use crate::sim::cluster::node::REMOVED;
@@ -42,9 +42,9 @@ pub(super) enum Remedy {
     RecoverGroups,
     /// Restore a backup, because the host of an unfinished restore is lost.
     StartOver,
-    /// Restore a backup, if the state of every running member is damaged, incomplete or too old
-    /// to catch up from a log.
-    RestoreIfNoneIntact,
+    /// If the state of every running member is damaged, incomplete or too old to catch up from a
+    /// log, recover from an old one, or else restore a backup.
+    ReplaceIfNoneCurrent,
     MakeSnapshot,
     ClearAlarm,
     KeepState,
@@ -62,7 +62,7 @@ impl Remedy {
                 | Recover
                 | RecoverGroups
                 | StartOver
-                | RestoreIfNoneIntact
+                | ReplaceIfNoneCurrent
                 | KeepState
         )
     }
@@ -132,7 +132,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "awaiting_replacement"
         | "groups_under_replicated" => &[(RemoveMissing, 3)],
         "groups_unavailable" => &[(RecoverGroups, 6)],
-        "state_damaged" | "state_incomplete" => &[(RecoverGroups, 6), (RestoreIfNoneIntact, 15)],
+        "state_damaged" | "state_incomplete" => &[(RecoverGroups, 6), (ReplaceIfNoneCurrent, 15)],
         "recovery_interrupted" => &[(RepeatRecovery, 1)],
         "other_cluster" => &[(Supersede, 9), (AbandonOthers, 10)],
         "contested" => &[(Supersede, 2), (AbandonOthers, 10)],

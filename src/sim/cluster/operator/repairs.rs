@@ -47,6 +47,14 @@ fn lacks_state(node: &Node, members: &[&Node]) -> bool {
     })
 }
 
+fn has_old_state(node: &Node) -> bool {
+    let mut problems = node.health().into_iter().flat_map(|health| health.problems);
+    !problems.any(|problem| {
+        matches!(problem.name.as_str(), "state_damaged" | "state_incomplete")
+            || problem.cause.contains("has applied 0 of")
+    })
+}
+
 impl<'a> Repairs<'a> {
     pub(super) fn new(site: &'a Site, rng: Rng) -> Self {
         Self { site, rng, chosen: None, orders: BTreeSet::new(), refused_since: None }
@@ -104,11 +112,7 @@ impl<'a> Repairs<'a> {
                 };
                 !running_members(site, node).iter().any(shows_progress) && self.start_over().await
             }
-            Remedy::RestoreIfNoneIntact => {
-                let members = running_members(site, node);
-                members.iter().all(|member| lacks_state(member, &members))
-                    && self.start_over().await
-            }
+            Remedy::ReplaceIfNoneCurrent => self.replace_if_none_current(node).await,
             Remedy::MakeSnapshot => self.ask_each_group(node, Request::Snapshot).await,
             Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
             Remedy::KeepState => self.ask_each_group(node, Request::KeepState).await,
@@ -253,6 +257,19 @@ impl<'a> Repairs<'a> {
         self.restore(site.listed()[0]).await;
         site.wanted().into_iter().for_each(|node| site.start(node));
         true
+    }
+
+    async fn replace_if_none_current(&mut self, node: &Node) -> bool {
+        let mut members = running_members(self.site, node);
+        if !members.iter().all(|member| lacks_state(member, &members)) {
+            return false;
+        }
+
+        let Some(index) = members.iter().position(|member| has_old_state(member)) else {
+            return self.start_over().await;
+        };
+        let survivor = members.remove(index);
+        self.recover(survivor, &members).await
     }
 
     /// Recovers the lost groups, or the whole cluster if that command keeps advising it.

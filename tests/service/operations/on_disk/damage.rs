@@ -3,13 +3,16 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use paxos::{Change, Scrubbed, StateDir, StateFiles};
+use paxos::operations::backup::Progress;
+use paxos::service::Survivors;
+use paxos::{Change, GroupId, Scrubbed, StateDir, StateFiles};
 use paxos_env::fs;
 use testkit::{PATIENCE, until_within};
 use tokio::time::sleep;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
 use crate::operations::scrub::{REPAIRED, reaches};
+use crate::support::groups::create;
 use crate::support::operator::recover_group;
 use crate::support::simulation::simulate;
 
@@ -118,14 +121,14 @@ fn last_complete_state_is_not_removed() {
 }
 
 /// Lets the last node miss a write, and damages the others' states before it returns.
-async fn damage_beside_laggard(trims: bool) -> Site {
-    let mut site = Site::new(&[CREATED]).await;
-    let dirs = [site.dir(0, CREATED).await, site.dir(1, CREATED).await];
+async fn damage_beside_laggard(groups: &'static [GroupId], trims: bool) -> Site {
+    let mut site = Site::new(groups).await;
+    let dirs = [site.dir(0, groups[0]).await, site.dir(1, groups[0]).await];
     site.cluster.stop(2).await;
     site.nodes.pop();
-    add(&site.nodes[0], CREATED, 100).await;
+    add(&site.nodes[0], groups[0], 100).await;
     if trims {
-        site.trim(CREATED).await;
+        site.trim(groups[0]).await;
     }
 
     for dir in dirs {
@@ -138,7 +141,7 @@ async fn damage_beside_laggard(trims: bool) -> Site {
 #[test]
 fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
-        let site = damage_beside_laggard(true).await;
+        let site = damage_beside_laggard(&[CREATED], true).await;
         has_problem(&site.nodes[2], "behind").await;
         has_problem(&site.nodes[2], "groups_unavailable").await;
 
@@ -151,7 +154,7 @@ fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
 #[test]
 fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
     simulate(async {
-        let site = damage_beside_laggard(false).await;
+        let site = damage_beside_laggard(&[CREATED], false).await;
         // Until this is removed, it cannot repair the others.
         let bad_sector = site.dir(2, CREATED).await.join(BAD_SECTOR);
         fs::write(&bad_sector, "").unwrap();
@@ -159,5 +162,42 @@ fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
         assert_eq!(recover_group(site.nodes[0].host(), CREATED).await, None);
         fs::remove_file(bad_sector).unwrap();
         assert_eq!(read(&site.nodes[0], CREATED).await.0, 142);
+    });
+}
+
+#[test]
+fn main_group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
+    simulate(async {
+        let mut site = damage_beside_laggard(&[MAIN], true).await;
+        has_problem(&site.nodes[2], "behind").await;
+        let problems = site.nodes[0].probes().report().problems;
+        assert!(problems.iter().any(|problem| problem.remedy.contains("`paxosctl recover`")));
+
+        site.stop_all().await;
+        let progress = Progress::default();
+        let others = [site.cluster.dir(1), site.cluster.dir(2)];
+        let survivors = Survivors::inspect(&site.cluster.dir(0), &others, &progress).unwrap();
+        survivors.recover(site.cluster.settings(0).wal, false, &progress).unwrap();
+        site.regrow().await;
+    });
+}
+
+#[test]
+fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN]).await;
+        site.cluster.stop(2).await;
+        site.nodes.pop();
+        create(site.nodes[0].host(), [CREATED.number()], "sum").await;
+        add(&site.nodes[0], CREATED, 1).await;
+        site.trim(CREATED).await;
+        for dir in [site.dir(0, CREATED).await, site.dir(1, CREATED).await] {
+            dir.report(&ErrorKind::InvalidData.into());
+        }
+        let empty = site.cluster.open_with(2, open).await.unwrap();
+        has_problem(&empty, "behind").await;
+
+        let report = recover_group(site.nodes[0].host(), CREATED).await.unwrap();
+        assert!(report.error.unwrap().contains("--allow-empty"));
     });
 }

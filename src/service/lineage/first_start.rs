@@ -1,5 +1,5 @@
 //! Decides, without I/O, whether a restored or recovered replica may run for the first time.
-//! Rule J9.
+//! Rules J9 and J16.
 //!
 //! # Invariants
 //!
@@ -51,11 +51,6 @@ impl Wait {
             Self::Majority { .. } => "no_majority",
             Self::OldVoters { .. } => "old_voter_silent",
         }
-    }
-
-    /// Returns further addresses whose answers may end this wait.
-    pub(crate) fn addresses_to_ask(&self) -> &[String] {
-        if let Self::OldVoters { silent, .. } = self { silent } else { &[] }
     }
 }
 
@@ -132,6 +127,14 @@ impl Inquiry {
 
     fn is_restored(&self) -> bool {
         matches!(self.own.source(), Source::Backup { .. })
+    }
+
+    /// Returns the old voters, unless this node neither has nor lists the address of one. A drill
+    /// must not call production.
+    pub(crate) fn voters_to_ask(&self) -> BTreeSet<String> {
+        let old = self.own.lineage().map(old_voters).unwrap_or_default();
+        let mut known = self.own.view().into_iter().flat_map(View::addresses).chain(&self.listed);
+        if known.any(|address| old.contains(address)) { old } else { BTreeSet::new() }
     }
 
     /// Records the data that the round has shown, and forgets what it has shown to be gone.

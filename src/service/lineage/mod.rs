@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use paxos_core::ids::ClusterId;
 use paxos_core::membership::Membership;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::service::lineage::advice::Advice;
 use crate::service::lineage::conflict::Conflict;
@@ -46,6 +47,8 @@ pub(crate) struct Disputes {
     advice: Advice,
     /// One node of each other cluster that was met, most recent first.
     rivals: Mutex<Vec<Description>>,
+    /// When this node first met the leader of a cluster that its order should stop.
+    stop_expected_since: Mutex<Option<Instant>>,
     /// The newest membership that any member has reported.
     newest_membership: Mutex<Option<Membership>>,
     /// Set when the node must stop.
@@ -62,6 +65,7 @@ impl Disputes {
             state,
             advice: Advice::for_path(path),
             rivals: Mutex::default(),
+            stop_expected_since: Mutex::default(),
             newest_membership: Mutex::default(),
             conflict: watch::Sender::new(None),
         }
@@ -73,6 +77,11 @@ impl Disputes {
 
     pub(crate) fn forget_rivals(&self) {
         self.rivals().clear();
+        *self.stop_expected_since() = None;
+    }
+
+    fn stop_expected_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.stop_expected_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn note_rival(&self, node: &Description) {

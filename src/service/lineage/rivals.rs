@@ -110,7 +110,11 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
 
     let listed = discovery.known().resolved_peers.clone();
     let rival = Rival { cluster, address: address.to_owned() };
-    match judge(&own, node, round, &listed) {
+    let mut verdict = judge(&own, node, round, &listed);
+    if verdict == Verdict::Continue && outlasts_order(disputes, &own, node) {
+        verdict = Verdict::Refuse;
+    }
+    match verdict {
         Verdict::Obey => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: true }),
         Verdict::Yield => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: false }),
         Verdict::Refuse => discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY)),
@@ -135,6 +139,25 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
             ));
         }
     }
+}
+
+/// Returns whether earlier meetings show that the order of `own` does not stop the cluster of `node`.
+fn outlasts_order(disputes: &Disputes, own: &Description, node: &Description) -> bool {
+    let Some((view, theirs)) = own.view().zip(node.view()) else { return false };
+    let is_refusing = node.profile.as_ref().is_some_and(|profile| profile.contested_by.is_some());
+    let is_implied = own.order_for(theirs.cluster).is_some_and(|order| !order.is_explicit);
+    if !view.is_leader() || !is_implied || is_refusing {
+        return false;
+    }
+
+    if theirs.is_leader() {
+        // It would have stopped by now if its probes reached this cluster.
+        return disputes.stop_expected_since().get_or_insert_with(Instant::now).elapsed()
+            > RIVAL_MEMORY;
+    }
+    // A refusal continues while that cluster is without a leader.
+    let contest = own.profile.as_ref().and_then(|profile| profile.contested_by.as_ref());
+    contest.is_some_and(|rival| rival.cluster == theirs.cluster)
 }
 
 fn cause(own: ClusterId, rival: &Rival) -> String {

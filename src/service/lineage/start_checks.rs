@@ -95,9 +95,7 @@ pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
 
         let own = state.describe();
         let inquiry = Inquiry { own, round, listed, expected_peers, earlier: earlier.clone() };
-        if let Err(wait) = inquiry.decide(&discovery.lineage.borrow()) {
-            addresses.extend(wait.addresses_to_ask().iter().cloned());
-        }
+        addresses.extend(inquiry.voters_to_ask());
 
         // Members that list this node call it within the delay.
         let is_complete = addresses.len() == asked && state.opened_at.elapsed() >= FOUNDING_DELAY;

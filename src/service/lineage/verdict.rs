@@ -70,11 +70,6 @@ impl<'a> Side<'a> {
         })
     }
 
-    /// Returns the number of nodes that the operator has given this restored cluster, if known.
-    fn node_count(self) -> Option<usize> {
-        Some(self.node.lineage()?.starters?.max(self.view.membership.members().count()))
-    }
-
     /// Returns whether all its voters are at the addresses of members that `other` is missing.
     fn is_within(self, other: Self) -> bool {
         self.view.membership.voters().iter().all(|voter| {
@@ -173,7 +168,8 @@ impl Meeting<'_> {
         }
 
         let is_too_few = |nodes| !has_enough_nodes(nodes, voters.len(), voters.len() - taken);
-        if order.is_restore() && new.node_count().is_some_and(is_too_few) {
+        let starters = new.node.lineage().and_then(|lineage| lineage.starters);
+        if order.is_restore() && starters.is_some_and(is_too_few) {
             return false;
         }
 

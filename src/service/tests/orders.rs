@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use super::support::nodes::{copy, loses_conflict, refusal};
 use super::*;
 use crate::operations::backup::{self, Backup};
+use crate::service::lineage::rivals::RIVAL_MEMORY;
 use crate::service::lineage::supersede;
 use crate::service::{self, RestoreOrder};
 
@@ -259,9 +260,31 @@ fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() 
         seed.read(|words| words.0.len()).await.unwrap_err();
         assert_eq!(say(&returned[0], "first").await, 3);
 
+        // Neither a joiner nor an outage of the old cluster is the operator's choice.
+        let _joiner = start(site.listing(3, &[0])).await;
+        stop(&returned[1..]).await;
+        tokio::time::sleep(RIVAL_MEMORY * 3).await;
+        seed.read(|words| words.0.len()).await.unwrap_err();
+
         follow_advice(&seed).await;
-        join_all(returned.iter().map(loses_conflict)).await;
+        loses_conflict(&returned[0]).await;
         assert_eq!(say(&seed, "first").await, 2);
+    });
+}
+
+#[test]
+fn recovered_node_that_the_old_majority_cannot_dial_refuses_requests() {
+    simulate(async {
+        let site = Site::new().await;
+        stop(&site.founded().await).await;
+        recover(&site, 0);
+        stop(&[site.open_ready(0).await]).await;
+
+        let unreachable = site.settings(0).listen(&site.addresses[3]).advertise(&site.addresses[0]);
+        let recovered = start(unreachable).await;
+        let returned = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        reports(&recovered, "requests are refused").await;
+        assert_eq!(say(&returned[0], "first").await, 2);
     });
 }
 

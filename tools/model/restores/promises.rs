@@ -41,8 +41,11 @@ pub(crate) fn check_start(
     }
 
     let starting = up.minus(world.in_stage(Stage::Running)).and(listed.or(old));
-    let could_stop = starting.and(listed).meets(old) && old.minus(up).has_quorum_size(old);
-    require(!could_stop || starting.has_quorum_size(old), RESTORE_WAITS)?;
+    if starting.and(listed).meets(old) {
+        let may_be_running = old.minus(up).has_quorum_size(old);
+        require(!may_be_running || starting.has_quorum_size(old), RESTORE_WAITS)?;
+        require(!world.running(backup.cluster.into()).and(up).meets(old), RESTORE_WAITS)?;
+    }
 
     let is_rival = |other: usize| {
         world.clusters[other].history.started_among == peers && world.running(other) != Set::NONE
@@ -75,8 +78,7 @@ pub(crate) fn check_meeting(world: &World, up: Set, meeting: &Meeting) -> Result
         let is_source = theirs.history.ancestors.has(old);
         let is_given_up = theirs.history.given_up.has(old);
         let has_objected = own.history.given_up.has(new);
-        let nodes = theirs.voters.count().max(theirs.history.starters.into());
-        let has_enough = theirs.history.starters > 0 && nodes * 2 > own.voters.count();
+        let has_enough = u32::from(theirs.history.starters) * 2 > own.voters.count();
         let is_in_place = reachable.running(new).meets(own.voters);
 
         if is_source

@@ -174,8 +174,7 @@ impl Rules {
 
             inquiry.record(&mut lineage);
             let decision = inquiry.decide(&lineage);
-            wanted = wanted
-                .or(machines(decision.as_ref().err().into_iter().flat_map(Wait::addresses_to_ask)));
+            wanted = wanted.or(machines(&inquiry.voters_to_ask()));
             wanted = wanted.or(machines(lineage.seen.iter().map(|seen| &seen.address)));
             let known = inquiry.earlier.len();
             inquiry.earlier.extend(lineage.seen.iter().map(Sighting::id));

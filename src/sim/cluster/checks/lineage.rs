@@ -323,7 +323,7 @@ impl Lineage {
         restored.origin == Origin::Restored
             && !self.superseded.contains(&own.cluster)
             && kept.count() * 2 > voters.len()
-            && others.len().max(restored.voters_max) * 2 <= voters.len()
+            && others.len() * 2 <= voters.len()
     }
 
     /// Checks that `node` was right to stop its cluster, `loser`, for `winner`.

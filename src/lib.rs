@@ -76,7 +76,7 @@ pub use bytes::Bytes;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::app::{App, Context};
-#[cfg(all(feature = "service", feature = "sim"))]
+#[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::TestCluster;
 #[cfg(feature = "service")]

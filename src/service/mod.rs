@@ -38,7 +38,6 @@ mod routing;
 mod server;
 mod state;
 mod survey;
-#[cfg(feature = "sim")]
 mod test_cluster;
 mod types;
 
@@ -75,7 +74,6 @@ pub use self::routing::{
     AppType, Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
 };
 pub use self::state::health::Health;
-#[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
 #[cfg(feature = "tables")]
 pub(crate) use self::types::sealed::Sealed;

@@ -29,7 +29,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PORT_ATTEMPTS: usize = 20;
 const POLL_PAUSE: Duration = Duration::from_millis(1);
 
-/// A cluster for tests (feature `sim`): nodes of [`open`] with real logs in a temporary directory,
+/// A cluster for tests and benchmarks: nodes of [`open`] with real logs in a temporary directory,
 /// and QUIC on free loopback ports. Dropping it deletes the directory.
 ///
 /// Nodes are numbered from 0, and a method panics if it is given a number that no node has. Each

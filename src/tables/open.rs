@@ -91,7 +91,6 @@ impl Kinds {
     }
 }
 
-#[cfg(feature = "sim")]
 impl crate::service::TestCluster {
     /// Like [`start`](Self::start), for a [`TableApp`] (feature `tables`).
     pub async fn start_tables<A: TableApp>(&self) -> Result<Vec<AppNode<Tables<A>>>, ServiceError> {

@@ -218,7 +218,7 @@ impl Driver {
 
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
-                #[cfg(all(feature = "service", feature = "sim"))]
+                #[cfg(feature = "service")]
                 Control::Campaign => self.replica.campaign_now(now),
                 #[cfg(feature = "service")]
                 Control::CommitApplied => self.replay_as_survivor(now),

@@ -1,0 +1,159 @@
+//! Opens the directories and the backup that this program wrote when it was built with the release.
+//! The node has no peers that could make up for data that it fails to read.
+//!
+//! In each, one migration has ended, another has moved half of its rows, one timer has fired, and
+//! two are pending.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use paxos::archive::{BackupOptions, StoredBackup};
+use paxos::backup::Progress;
+use paxos::service::restore_stored;
+use paxos::tables::{Tables, View};
+use paxos::{AppNode, Secret, Settings};
+use testkit::{PATIENCE, free_address};
+use tokio::time::{sleep, timeout};
+
+use crate::stock::{
+    ALARMS, Command, FIRED, Item, NAMED, NAMED_BY_SHELF, NUMBERED, NUMBERED_BY_SHELF, Stock,
+    TO_NAMES, VISIT,
+};
+
+type Node<const LEVEL: u32 = 1> = AppNode<Tables<Stock<LEVEL>>>;
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/3e67d573/stock.tar.gz");
+const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
+const ITEMS: u64 = 200;
+const SHELVES: u64 = 7;
+/// The row that has the name of row 0, so that the move waits there.
+const DUPLICATE: u64 = ITEMS / 2;
+
+fn item(number: u64, visits: u64) -> Item {
+    Item { name: format!("item-{number:03}"), shelf: number % SHELVES, visits }
+}
+
+async fn start<const LEVEL: u32>(dir: &Path, address: &str) -> Node<LEVEL> {
+    let mut settings = Settings::new(dir, [address], SECRET.parse::<Secret>().unwrap());
+    settings.wal.segment_bytes = 256 << 10;
+    settings.node.request_timeout = PATIENCE;
+
+    let node = paxos::open_tables::<Stock<LEVEL>>(settings.listen(address)).await.unwrap();
+    timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
+    node
+}
+
+async fn execute(node: &Node, command: Command) {
+    node.execute(command).await.unwrap().unwrap();
+}
+
+async fn until(node: &Node, holds: fn(&View) -> bool) {
+    let waiting = async {
+        while !node.read(holds).await.unwrap() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
+}
+
+async fn until_blocked(node: &Node) {
+    let problems = || node.probes().report().problems;
+    let is_blocked = || problems().iter().any(|problem| problem.name == "migration_blocked");
+    testkit::eventually("a blocked migration", async || is_blocked().then_some(())).await;
+}
+
+/// Covers the rows that have been moved, which a read cannot see yet.
+async fn digest(node: &Node) -> String {
+    node.read(|view| view.digest(&[&NUMBERED, &NAMED])).await.unwrap().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes a fixture, when run in a checkout of the release"]
+async fn write_fixture() {
+    let root = PathBuf::from(std::env::var_os("FIXTURE_DIR").expect("set FIXTURE_DIR"));
+    let run = |program: &str, arguments: &[&str]| {
+        let status = testkit::command(program).args(arguments).current_dir(&root).status();
+        assert!(status.unwrap().success(), "{program} {arguments:?}");
+    };
+    let node = start::<0>(&root.join("stopped"), "127.0.0.1:30781").await;
+
+    let mut items: Vec<_> = (0..ITEMS).map(|number| (number, item(number, 0))).collect();
+    items[DUPLICATE as usize].1.name = item(0, 0).name;
+    node.execute(Command::Put(items)).await.unwrap().unwrap();
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let node = start::<1>(&root.join("stopped"), "127.0.0.1:30781").await;
+    run("paxosctl", &["snapshot", "stopped"]);
+    run("paxosctl", &["trim", "stopped"]);
+
+    node.node().unwrap().raise_level(1).await.unwrap();
+    until_blocked(&node).await;
+    for (name, seconds) in [("past", 0), ("soon", 10), ("distant", 1000 * 365 * 86_400)] {
+        execute(&node, Command::SetAlarm(name.into(), Duration::from_secs(seconds))).await;
+    }
+    until(&node, |view| view.len(FIRED) == 1).await;
+    fs::write(root.join("digest"), digest(&node).await).unwrap();
+
+    // A copy of an idle node's files is what a kill would leave.
+    run("cp", &["-a", "stopped", "killed"]);
+    run("paxosctl", &["backup", "stopped", root.join("backups").to_str().unwrap()]);
+    assert_eq!(node.read(|view| view.len(ALARMS)).await.unwrap(), 2);
+    node.shutdown().await.unwrap();
+}
+
+/// Checks the stored state, lets the timer and the move finish, and checks that after a restart.
+async fn check_and_finish(root: &Path, dir: &str, address: &str) {
+    let on_shelf = || (3..ITEMS).step_by(SHELVES as usize).map(|number| item(number, 1));
+    let node = start::<1>(&root.join(dir), address).await;
+    assert_eq!(digest(&node).await, fs::read_to_string(root.join("digest")).unwrap());
+    until(&node, |view| view.has_migrated(VISIT) && !view.has_migrated(TO_NAMES)).await;
+    until_blocked(&node).await;
+
+    let found: Vec<_> =
+        node.read(|view| view.index(NUMBERED_BY_SHELF).get(&3).collect()).await.unwrap();
+    assert!(found.into_iter().map(|(_, item)| item).eq(on_shelf()));
+
+    execute(&node, Command::Put(vec![(DUPLICATE, item(DUPLICATE, 1))])).await;
+    until(&node, |view| view.has_migrated(TO_NAMES) && view.len(FIRED) > 1).await;
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let node = start::<1>(&root.join(dir), address).await;
+    let all: Vec<_> = node.read(|view| view.range(NAMED, ..).collect()).await.unwrap();
+    assert!(all.into_iter().map(|(_, item)| item).eq((0..ITEMS).map(|number| item(number, 1))));
+    let found: Vec<_> =
+        node.read(|view| view.index(NAMED_BY_SHELF).get(&3).collect()).await.unwrap();
+    assert!(found.into_iter().map(|(_, item)| item).eq(on_shelf()));
+
+    let fired: Vec<_> = node.read(|view| view.range(FIRED, ..).collect()).await.unwrap();
+    assert_eq!(fired, [(0, "past".to_owned()), (1, "soon".to_owned())]);
+    assert_eq!(node.read(|view| view.len(ALARMS)).await.unwrap(), 1);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stopped_node_continues_its_migration_and_its_timers() {
+    let root = testkit::unpack(ARCHIVE);
+    check_and_finish(root.path(), "stopped", &free_address().to_string()).await;
+}
+
+#[tokio::test]
+async fn a_killed_node_replays_the_steps_and_the_timer_in_its_log() {
+    let root = testkit::unpack(ARCHIVE);
+    check_and_finish(root.path(), "killed", &free_address().to_string()).await;
+}
+
+#[tokio::test]
+async fn a_restored_node_continues_the_migration_and_the_timers() {
+    let root = testkit::unpack(ARCHIVE);
+    let url = format!("file://{}/backups", root.path().display());
+    let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
+    backup.verify().await.unwrap();
+
+    let address = free_address().to_string();
+    let dir = root.path().join("restored");
+    restore_stored(&backup, &dir, &address, &Progress::default()).await.unwrap();
+    check_and_finish(root.path(), "restored", &address).await;
+}

@@ -1,7 +1,7 @@
 //! Measures a cluster's throughput and latency, and compares them with the machine's limits.
 //!
 //! ```text
-//! cargo run --release --example bench -- --app record --clients 1,64,1024 --transport quic,tcp --html bench.html
+//! cargo run --release -p bench -- --app record --clients 1,64,1024 --transport quic,tcp --html bench.html
 //! ```
 //!
 //! `bench --help` lists the options. The load generator is [`paxos::bench`], which also measures an

@@ -3,8 +3,6 @@
 //! Without a subcommand, `kv` runs three replicas in one process. `kv run` runs one replica that
 //! finds its cluster by itself; `kv init` and `kv serve` do the same with explicit ids and keys.
 //! See `kv --help`.
-//!
-//! This file is both the binary of `kv-server` and an example of the root package.
 
 use std::process::ExitCode;
 
@@ -13,6 +11,6 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     kv_server::main()
 }

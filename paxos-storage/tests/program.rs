@@ -1,5 +1,10 @@
 //! Runs the `paxos-wal` binary and checks its output and exit codes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
+#[allow(dead_code, reason = "most of it serves the other tests")]
+#[path = "it/support/mod.rs"]
+mod support;
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -38,7 +43,8 @@ fn open(dir: &Path) -> Open<Wal> {
 #[test]
 fn paxos_wal_reads_a_stopped_replica_and_refuses_a_running_one() {
     let scratch = tempfile::tempdir().unwrap();
-    let (home, data) = (scratch.path(), scratch.path().join("data"));
+    let home = scratch.path();
+    let data = scratch.path().join("data");
     let home = home.to_str().unwrap();
     assert!(complaint(&paxos_wal(&["verify", home]), 1).contains("not a data directory"));
 

@@ -13,10 +13,11 @@ use paxos_core::membership::{Member, Membership};
 use paxos_core::port::Format;
 use paxos_env::fs;
 use paxos_storage::private;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::app::App;
 use crate::low_level::remote::client::session::random_id;
+#[cfg(feature = "sim")]
 use crate::runtime::mailbox::Control;
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, Record, storage};
@@ -27,6 +28,7 @@ use crate::types::machine::StateMachine;
 /// Generous, because other tests may be loading the machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PORT_ATTEMPTS: usize = 20;
+#[cfg(feature = "sim")]
 const POLL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A cluster for tests and benchmarks: nodes of [`open`] with real logs in a temporary directory,
@@ -278,7 +280,8 @@ impl TestCluster {
     }
 
     async fn elect<M: StateMachine>(&self, nodes: &[Service<M>]) -> Result<(), ServiceError> {
-        // If this times out, the nodes hold an election of their own.
+        // Without this, or if it times out, the nodes hold an election of their own.
+        #[cfg(feature = "sim")]
         let _ = timeout(self.settings.config.election_timeout, campaign(&nodes[0])).await;
         try_join_all(nodes.iter().map(ready)).await.map(drop)
     }
@@ -339,11 +342,12 @@ fn founder(
 }
 
 /// Starts a campaign as soon as `node` reaches a quorum, instead of after the election timeout.
+#[cfg(feature = "sim")]
 async fn campaign<M: StateMachine>(node: &Service<M>) {
     let Some(replica) = node.node() else { return };
     let peers_needed = replica.membership().voters().len() / 2;
     while replica.status().replica.connected_peers.len() < peers_needed {
-        sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_PAUSE).await;
     }
     if peers_needed > 0 && node.leader().is_none() {
         replica.shared().request(Control::Campaign);

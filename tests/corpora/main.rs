@@ -9,13 +9,16 @@
 #[path = "../../fuzz/src/targets/mod.rs"]
 mod targets;
 
-// The fuzz targets import these from the crate root.
-use resp_server::{limits, resp};
-// A dependency on `topics` would make every test of this package wait for the whole broker.
+// The fuzz targets import these from the crate root. A dependency on their packages would make
+// every test and example of this one wait for Lua and the whole broker.
 #[path = "../../examples/topics/src/kafka/mod.rs"]
 pub mod kafka;
+#[path = "../../examples/resp-server/src/limits.rs"]
+pub mod limits;
 #[path = "../../examples/topics/src/records/mod.rs"]
 pub mod records;
+#[path = "../../examples/resp-server/src/resp.rs"]
+pub mod resp;
 
 mod cbor;
 mod replay;

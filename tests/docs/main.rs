@@ -7,6 +7,7 @@ mod architecture;
 mod coverage;
 mod doubled_words;
 mod homes;
+mod ignored;
 mod layers;
 mod links;
 mod manual;

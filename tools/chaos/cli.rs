@@ -18,7 +18,7 @@ faults (100 with --groups, 50 with --operator).
 Exit codes: 0 passed, 1 violation, 2 invalid arguments, 3 inconclusive (too few operations),
 4 the run failed to execute, 130 interrupted";
 
-/// Injects faults into real `kv serve` processes and checks the client history for
+/// Injects faults into real `kv run` processes and checks the client history for
 /// linearizability.
 // The lists are spelled `std::vec::Vec` so that clap parses each from a single value.
 #[derive(Parser)]
@@ -69,7 +69,7 @@ struct Cli {
     /// disk-full
     #[arg(long, value_name = "LIST", default_value = "all", value_parser = fault::parse)]
     faults: std::vec::Vec<Fault>,
-    /// Lease duration in milliseconds, passed to `kv init --lease`
+    /// Lease duration in milliseconds, passed to `kv init --lease`. The replicas then use `kv serve`
     #[arg(long, value_name = "MS")]
     lease: Option<String>,
     /// Skip the features that need root: namespaces, the packet filter and small file systems

@@ -69,6 +69,7 @@ pub(crate) struct Exit {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     kv: PathBuf,
+    secret: String,
     nodes: Vec<Node>,
     pub(crate) proxy: Proxy,
     capabilities: Capabilities,
@@ -83,6 +84,7 @@ impl Cluster {
         let nodes = layout.homes.into_iter().map(|home| Node { home, running: None }).collect();
         Self {
             kv: kv.to_owned(),
+            secret: paxos::Secret::generate_text(),
             nodes,
             proxy: layout.proxy,
             capabilities: capabilities.clone(),
@@ -116,10 +118,11 @@ impl Cluster {
             words.push(format!("inject={rule}"));
         }
         words.push(self.kv.display().to_string());
-        words.extend(["serve".into(), node.home.dir.display().to_string()]);
+        words.extend(node.home.arguments.iter().cloned());
         let failed = |error: io::Error| format!("cannot start replica {}: {error}", at + 1);
         let mut command = testkit::command(&words[0]);
         command.args(&words[1..]).envs(std::env::var_os("KV_LOG").map(|level| ("KV_LOG", level)));
+        command.env("PAXOS_SECRET", &self.secret);
         let child = Process::spawn_logged(&mut command, &node.home.output).map_err(failed)?;
         node.running = Some(Running { child, injection, paused: false, disk_full });
         Ok(())
@@ -155,7 +158,7 @@ impl Cluster {
         else {
             return Ok(());
         };
-        let ports = [self.proxy.pair(from, to).front.port(), self.proxy.pair(to, from).back.port()];
+        let ports = [self.nodes[to].home.front.port()];
         namespace::drop_packets(filter, &space.name, &ports, permille)
     }
 

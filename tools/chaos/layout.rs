@@ -35,9 +35,13 @@ pub(crate) struct Plan<'run> {
 #[derive(Debug)]
 pub(crate) struct NodePaths {
     pub(crate) dir: PathBuf,
+    /// The arguments of `kv`.
+    pub(crate) arguments: Vec<String>,
     /// The file that receives the replica's output.
     pub(crate) output: PathBuf,
     pub(crate) clients: SocketAddr,
+    /// The proxy's address at which peers dial this replica.
+    pub(crate) front: SocketAddr,
     pub(crate) space: Option<Netns>,
 }
 
@@ -49,7 +53,7 @@ pub(crate) struct Layout {
     pub(crate) small_disk: Option<SmallDisk>,
 }
 
-/// A size-limited file system that holds one replica's log.
+/// A size-limited file system that holds one replica's directory.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
     /// The index of that replica.
@@ -63,14 +67,7 @@ pub(crate) fn lay_out(
     capabilities: &Capabilities,
     guard: &Guard,
 ) -> Result<Layout, String> {
-    let (kv, dir) = (plan.kv.display().to_string(), plan.dir.join("c"));
-    let (place, count) = (dir.display().to_string(), plan.nodes.to_string());
-    // The ports that `kv init` writes are replaced below.
-    let mut init = vec!["init", &place, "--replicas", &count];
-    if let Some(lease) = plan.lease {
-        init.extend(["--lease", lease]);
-    }
-    must(&kv, &init)?;
+    let dir = plan.dir.join("c");
     guard.announce(&Resource::Servers(dir.clone()))?;
     let mut spaces = Vec::new();
     for place in 0..plan.nodes {
@@ -84,22 +81,31 @@ pub(crate) fn lay_out(
     let addresses: Vec<_> =
         (0..plan.nodes).map(|place| addresses(place, spaces[place].as_ref())).collect();
     let listens: Vec<_> = addresses.iter().map(|(_, listen)| *listen).collect();
-    let side = |place: usize, space: Option<&Netns>| {
-        space.map_or_else(|| loopback(place + 100), |space| space.outside)
-    };
-    let sides: Vec<_> = (0..plan.nodes).map(|place| side(place, spaces[place].as_ref())).collect();
-    let proxy = Proxy::start(&listens, &sides, plan.seed).map_err(failed)?;
+    let side = spaces[0].as_ref().map_or_else(|| loopback(100), |space| space.outside);
+    let (proxy, fronts) = Proxy::start(&listens, side, plan.seed).map_err(failed)?;
+
+    if let Some(lease) = plan.lease {
+        let place = dir.display().to_string();
+        let init = ["init", &place, "--replicas", &plan.nodes.to_string(), "--lease", lease];
+        must(&plan.kv.display().to_string(), &init)?;
+    }
+
     let mut homes = Vec::new();
     for (place, space) in spaces.into_iter().enumerate() {
         let home = dir.join((place + 1).to_string());
-        let peers: Vec<_> = (0..plan.nodes)
-            .map(|to| if to == place { listens[to] } else { proxy.pair(place, to).front })
-            .collect();
-        rewrite(&home.join("config.toml"), addresses[place], &peers)?;
+        // `kv run` has no setting for leases.
+        let arguments = if plan.lease.is_some() {
+            rewrite(&home.join("config.toml"), addresses[place], &fronts)?;
+            vec!["serve".into(), home.display().to_string()]
+        } else {
+            run_arguments(&home, addresses[place], &fronts)
+        };
         homes.push(NodePaths {
             dir: home,
+            arguments,
             output: plan.dir.join(format!("node-{}.log", place + 1)),
             clients: addresses[place].0,
+            front: fronts[place],
             space,
         });
     }
@@ -110,8 +116,24 @@ pub(crate) fn lay_out(
     Ok(Layout { homes, proxy, small_disk })
 }
 
+fn run_arguments(
+    home: &Path,
+    (clients, listen): (SocketAddr, SocketAddr),
+    peers: &[SocketAddr],
+) -> Vec<String> {
+    let peers: Vec<_> = peers.iter().map(SocketAddr::to_string).collect();
+    vec![
+        "run".into(),
+        "--dir".into(),
+        home.display().to_string(),
+        format!("--clients={clients}"),
+        format!("--listen={listen}"),
+        format!("--peers={}", peers.join(",")),
+    ]
+}
+
 impl SmallDisk {
-    /// Moves a replica's log to a new tmpfs.
+    /// Moves a replica's directory to a new tmpfs.
     fn mount(plan: &Plan<'_>, home: &Path, guard: &Guard) -> Result<Self, String> {
         let (node, bytes) = plan.small_disk;
         let place = plan.dir.join("small");
@@ -120,10 +142,11 @@ impl SmallDisk {
         guard.announce(&Resource::Mount(place.clone()))?;
         let size = format!("size={bytes}");
         must("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", &place.display().to_string()])?;
-        let (from, to) = (home.join("data"), place.join("data"));
-        must("cp", &["-a", &from.display().to_string(), &to.display().to_string()])?;
-        fs::remove_dir_all(&from).map_err(failed)?;
-        std::os::unix::fs::symlink(&to, &from).map_err(failed)?;
+
+        let moved = place.join("home");
+        fs::create_dir_all(home).map_err(failed)?;
+        must("mv", &[&home.display().to_string(), &moved.display().to_string()])?;
+        std::os::unix::fs::symlink(&moved, home).map_err(failed)?;
         Ok(Self { node, place })
     }
 

@@ -1,4 +1,4 @@
-//! Injects faults into real `kv serve` processes and checks the client history, as Jepsen does.
+//! Injects faults into real `kv run` processes and checks the client history, as Jepsen does.
 //!
 //! ```text
 //! cargo run --release --example chaos -- --minutes 10 --nodes 5

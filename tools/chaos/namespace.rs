@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - A namespace is announced to the guard before it is created.
-//! - A namespace reaches only the host end of its veth pair, so peers communicate only through the
-//!   proxy.
+//! - A namespace reaches only the host end of its veth pair and that of the first pair, where the
+//!   proxy is. So peers communicate only through the proxy.
 //! - The filter affects only UDP, so clients always reach their replica.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -47,6 +47,10 @@ pub(crate) fn make(place: usize, guard: &Guard) -> Result<Netns, String> {
     must("ip", &["-n", &name, "address", "add", &format!("{inside}/30"), "dev", &there])?;
     must("ip", &["-n", &name, "link", "set", &there, "up"])?;
     must("ip", &["-n", &name, "link", "set", "lo", "up"])?;
+    if place > 0 {
+        let proxy = Ipv4Addr::new(198, 18, third, 1).to_string();
+        must("ip", &["-n", &name, "route", "add", &proxy, "via", &outside.to_string()])?;
+    }
     Ok(Netns { name, outside: outside.into(), inside: inside.into() })
 }
 

@@ -272,8 +272,8 @@ impl Layer {
             Self::SeedsLog => {
                 Tests { only: &[SEEDS_OF_LOG], seeded: &SEEDED_OF_LOG, seeds, ..of(log, it) }
             }
-            Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, both) },
             Self::ModelRestores => of("paxos-model-restores", &["--bins"]),
+            Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, &["--tests"]) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
             Self::Quic => of("paxos-transport-quic", both),

@@ -117,13 +117,18 @@ impl Runner {
             Work::Compiler => Ok(Built(Vec::new())),
             Work::Example { package, name, release, .. } => {
                 let mut words = vec!["build", "--locked", "-p", package, "--example", name];
-                words.extend(release.then_some("--release"));
+                words.extend(["--profile", if release { "release" } else { "test" }]);
                 self.succeed(&words)?;
                 let folder = if release { "release" } else { "debug" };
                 Ok(Built(vec![(self.target.join(folder).join("examples").join(name), Vec::new())]))
             }
             Work::Tests(tests) => {
                 let mut words = vec!["test", "--locked", "--no-run", "-p", tests.package];
+                match tests.package {
+                    "paxos-core" => words.extend(["-p", "paxos-core-tests"]),
+                    "paxos-storage" => words.extend(["-p", "paxos-storage-tests"]),
+                    _ => {}
+                }
                 words.extend(tests.which);
                 let programs = executables(&self.succeed(&words)?);
                 if programs.is_empty() {
@@ -164,10 +169,10 @@ impl Runner {
             .env("CARGO_TERM_COLOR", "never");
         // Build time dominates a run, and small units let rustc reuse most of the last build.
         for package in ["paxos-core", "paxos-storage"] {
-            cargo.args(["--config", &format!("profile.dev.package.{package}.codegen-units=256")]);
+            cargo.args(["--config", &format!("profile.test.package.{package}.codegen-units=256")]);
         }
         if self.skips_optimisation {
-            cargo.args(["--config", "profile.dev.package.paxos-core.opt-level=0"]);
+            cargo.args(["--config", "profile.test.package.paxos-core.opt-level=0"]);
         }
         process::run(&mut cargo, &self.output(), BUILD_LIMIT, |_| false)
     }

@@ -309,7 +309,7 @@ fn etcdctl_output_matches_etcd() {
 /// Several clients take one lock repeatedly while members are killed and paused. The critical
 /// section fails if two clients are in it at once.
 #[test]
-#[ignore = "takes some minutes, and needs etcdctl"]
+#[ignore = "long: takes some minutes, and needs etcdctl"]
 fn lock_is_exclusive_under_faults() {
     const CONTENDERS: usize = 4;
     const EACH: usize = 50;

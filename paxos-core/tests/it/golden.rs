@@ -1,7 +1,7 @@
 //! Detects accidental changes to the wire and log encodings.
 //!
 //! Each line of `tests/golden/codec.txt` holds a name and the bytes in hex. After a deliberate
-//! format change and version bump, regenerate it with `REGENERATE=1 cargo test -p paxos-core
+//! format change and version bump, regenerate it with `REGENERATE=1 cargo test -p paxos-core-tests
 //! golden`.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use paxos_core::value::Value;
 use crate::support::samples;
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/codec.txt")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden/codec.txt")
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -254,7 +254,7 @@ fn agrees_with_brute_force() {
 }
 
 #[test]
-#[ignore = "a million histories"]
+#[ignore = "exhaustive: a million histories"]
 fn agrees_with_brute_force_on_a_million_histories() {
     let linearizable = compare(250_000, 2);
     assert!((200_000..800_000).contains(&linearizable), "{linearizable} of 1000000");

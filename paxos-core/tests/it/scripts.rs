@@ -1,6 +1,6 @@
 //! Runs the scenario scripts in tests/scripts and compares the output with their transcripts.
 //!
-//! `REGENERATE=1 cargo test -p paxos-core --test it scripts` regenerates the transcripts. Review
+//! `REGENERATE=1 cargo test -p paxos-core-tests --test it scripts` regenerates the transcripts. Review
 //! the diff before committing it: it shows a change in the library's behaviour.
 
 use std::fs;
@@ -12,7 +12,7 @@ use paxos_core::sim::play;
 const SCRIPTS_MIN: usize = 25;
 
 fn scripts() -> Vec<PathBuf> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut scripts: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|kind| kind == "txt")).collect();

@@ -504,7 +504,7 @@ fn changes_of_a_register_are_a_chain_in_every_order_of_events() {
 }
 
 #[test]
-#[ignore = "half a minute: one proposer begins twice"]
+#[ignore = "exhaustive: one proposer begins twice"]
 fn proposer_and_register_are_safe_in_every_order_of_three_ballots() {
     let (worlds, outcomes) = explore::<Proposer<u16>>([2, 1]);
     let longest = outcomes.iter().map(Vec::len).max();

@@ -158,7 +158,7 @@ fn athens_walk_through_matches_golden_transcript() {
         story.tell(&format!("  {name:<9} {words}"));
     }
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/walkthrough.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/walkthrough.txt");
     if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }

@@ -146,7 +146,7 @@ fn athens_walk_through_in_a_log_matches_golden_transcript() {
         story.tell(&format!("  {name:<9} {value}"));
     }
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/walkthrough-log.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/walkthrough-log.txt");
     if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }

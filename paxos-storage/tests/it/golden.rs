@@ -12,7 +12,7 @@ use paxos_storage::sim::SimFs;
 use crate::support::images::{image, make, meta, paths, store_of};
 use crate::support::{accepted, ballot, newest_segment, open, second, value};
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/");
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/");
 
 /// Returns a hex dump with sixteen bytes per line, omitting lines of zeros.
 fn dump(name: &str, bytes: &[u8]) -> String {

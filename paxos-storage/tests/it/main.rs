@@ -26,7 +26,6 @@ mod many_groups;
 mod memory;
 mod mounted;
 mod parity;
-mod program;
 mod returns;
 mod same_round;
 mod scripts;

@@ -239,7 +239,7 @@ fn x1_a_sample_of_all_bits_is_repaired_from_two_peers() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "exhaustive: takes minutes"]
 fn every_bit_is_repaired_from_two_peers() {
     let (cases, damaged) = flip_every(1);
     println!("{cases} bits flipped, {damaged} times something was lost, always repaired");

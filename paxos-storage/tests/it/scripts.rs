@@ -1,7 +1,7 @@
 //! Runs scenario scripts on the real log. The core's scripts must give the same transcripts, and
 //! those in tests/scripts cover disk faults.
 //!
-//! `REGENERATE=1 cargo test -p paxos-storage --test it scripts` regenerates the transcripts of the
+//! `REGENERATE=1 cargo test -p paxos-storage-tests --test it scripts` regenerates the transcripts of the
 //! latter.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -32,7 +32,7 @@ fn played(path: &Path) -> (String, String) {
 
 #[test]
 fn every_core_script_matches_its_transcript_on_the_real_log() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../paxos-core/tests/scripts");
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../paxos-core/tests/scripts");
     let mut count = 0;
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -49,7 +49,7 @@ fn every_core_script_matches_its_transcript_on_the_real_log() {
 #[test]
 fn every_disk_script_matches_its_transcript() {
     let write = testkit::should_regenerate("SCRIPTS");
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     assert!(!scripts.is_empty(), "no scripts found");
     for path in scripts {

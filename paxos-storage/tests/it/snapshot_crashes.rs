@@ -5,7 +5,7 @@
 //! after each of its own operations.
 //!
 //! The default test samples the interrupted recoveries. To run and count all cases: `cargo test
-//! --release -p paxos-storage --test it snapshot_crashes -- --ignored --nocapture`.
+//! --release -p paxos-storage-tests --test it snapshot_crashes -- --ignored --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the whole sweep says how many cases it took")]
 
@@ -203,7 +203,7 @@ fn p27_a_snapshot_is_whole_or_absent_after_any_crash() {
 }
 
 #[test]
-#[ignore = "takes all cases"]
+#[ignore = "exhaustive: takes all cases"]
 fn snapshot_is_whole_or_absent_after_every_crash() {
     let tally = sweep(1);
     println!("{} cases: {} before the commit, {} after", tally.cases, tally.behind, tally.ahead);

@@ -496,9 +496,9 @@ fn recovery_reports_newest_snapshot_at_any_trim() {
 /// Measures how fast a large image is written, verified at startup, and read, in the temporary
 /// directory.
 ///
-/// Run with `cargo test --release -p paxos-storage --test it gibibyte -- --ignored --nocapture`.
+/// Run with `cargo test --release -p paxos-storage-tests --test it gibibyte -- --ignored --nocapture`.
 #[test]
-#[ignore = "writes a gibibyte"]
+#[ignore = "exhaustive: writes a gibibyte"]
 fn a_gibibyte_is_written_verified_and_read() {
     const PIECE: usize = 256 << 10;
     const PIECES: u64 = 4096;

@@ -493,7 +493,7 @@ fn sampled_damage_is_harmless_or_reported() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "exhaustive: takes minutes"]
 fn every_crash_loses_nothing_acknowledged() {
     let mut sweep = Sweep::new();
     sweep.crashes(WHOLE);
@@ -501,7 +501,7 @@ fn every_crash_loses_nothing_acknowledged() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "exhaustive: takes minutes"]
 fn all_damage_is_harmless_or_reported() {
     let mut sweep = Sweep::new();
     sweep.damages(WHOLE);

@@ -24,7 +24,17 @@ async fn five_replicas_link_up_with_each_other() {
 /// and aranya use tie-breaks for the same reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t09_dialling_at_once_leaves_exactly_one_link() {
-    for round in 0..30 {
+    dial_at_once(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for over a minute"]
+async fn t09_many_rounds_of_dialling_at_once_leave_one_link() {
+    dial_at_once(27).await;
+}
+
+async fn dial_at_once(rounds: usize) {
+    for round in 0..rounds {
         let mut hosts = support::cluster(2, &Limits::default());
         hosts[0].up(2).await;
         hosts[1].up(1).await;

@@ -218,7 +218,7 @@ impl Driver {
 
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
-                #[cfg(feature = "service")]
+                #[cfg(all(feature = "service", feature = "sim"))]
                 Control::Campaign => self.replica.campaign_now(now),
                 #[cfg(feature = "service")]
                 Control::CommitApplied => self.replay_as_survivor(now),

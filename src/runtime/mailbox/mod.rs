@@ -126,7 +126,7 @@ pub(crate) struct TimerCommand {
 #[derive(Debug)]
 pub(crate) enum Control {
     /// Starts a campaign without waiting for the election timeout.
-    #[cfg(feature = "service")]
+    #[cfg(all(feature = "service", feature = "sim"))]
     Campaign,
     /// Commits the slots that an earlier incarnation applied, for a forced recovery.
     #[cfg(feature = "service")]

@@ -72,7 +72,7 @@ impl<'run> Hosts<'run> {
         let failed = |error: io::Error| format!("cannot bind: {error}");
         let (clients, listens): (Vec<_>, Vec<_>) =
             (0..HOSTS).map(|place| addresses(place, None)).unzip();
-        let proxy = proxy_seed.map(|seed| Proxy::start_shared(&listens, loopback(100), seed));
+        let proxy = proxy_seed.map(|seed| Proxy::start(&listens, loopback(100), seed));
         let (proxy, peers) = proxy.transpose().map_err(failed)?.unzip();
         let mut rng = Rng::new(std::process::id().into(), 0);
         let mut hosts = Self {

@@ -58,7 +58,7 @@ pub fn cargo_build(profile: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "--manifest-path"]).arg(manifest);
     cargo.arg("--target-dir").arg(profile.parent().expect("a profile is in a target directory"));
-    cargo.args(profile.ends_with("release").then_some("--release"));
+    cargo.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
 
     // Cargo needs the user's environment, but these variables would make build scripts run again.
     for (name, _) in env::vars_os() {

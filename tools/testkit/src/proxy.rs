@@ -1,8 +1,7 @@
 //! An unprivileged UDP proxy that drops, delays, duplicates and reorders packets between replicas.
 //!
-//! Each ordered pair of replicas has two sockets. Replica `a` dials `b` at the pair's front socket.
-//! The packets leave through the back socket, to which `b` replies. Packets from `a` to `b`
-//! therefore enter at the front of (a, b) if `a` dialled, and at the back of (b, a) if `b` did.
+//! Each replica has one socket here, its *front*, at which all replicas dial it. A packet from `a`
+//! to `b` enters at the front of `b`, and leaves through that of `a`.
 //!
 //! Each socket has a blocking thread, which stays cheap in an unoptimized build.
 //!
@@ -112,49 +111,19 @@ struct Link {
     counters: Counters,
 }
 
-/// The addresses of one ordered pair of replicas.
-#[derive(Clone, Copy, Debug)]
-pub struct Pair {
-    /// The address at which the first replica dials the second.
-    pub front: SocketAddr,
-    /// The source address that the second replica sees.
-    pub back: SocketAddr,
-}
-
 /// The running proxy.
 #[derive(Debug)]
 pub struct Proxy {
     nodes: usize,
     links: Vec<Arc<Link>>,
-    pairs: Vec<Option<Pair>>,
     delayed_tx: Sender<Delayed>,
     is_stopped: Arc<AtomicBool>,
 }
 
 impl Proxy {
-    /// Starts a proxy for replicas that listen at `listens`. `sides[i]` is the proxy's IP address
-    /// as seen from replica `i`. The OS picks the ports.
-    pub fn start(listens: &[SocketAddr], sides: &[IpAddr], seed: u64) -> io::Result<Self> {
-        let mut proxy = Self::new(listens.len());
-        for (from, to) in edges(proxy.nodes) {
-            let index = from * proxy.nodes + to;
-            let front = bind(sides[from])?;
-            let back = bind(sides[to])?;
-            proxy.pairs[index] =
-                Some(Pair { front: front.local_addr()?, back: back.local_addr()? });
-
-            let request = proxy.route(listens, from, to, &back);
-            let reply = proxy.route(listens, to, from, &front);
-            let purpose = 1000 + index as u64 * 2;
-            proxy.forward(front, vec![request], Rng::new(seed, purpose));
-            proxy.forward(back, vec![reply], Rng::new(seed, purpose + 1));
-        }
-        Ok(proxy)
-    }
-
-    /// Starts a proxy for hosts that all know each other by the same addresses, and returns those.
-    /// A packet for `b` from `a` enters at the socket of `b` and leaves through that of `a`.
-    pub fn start_shared(
+    /// Starts a proxy at the address `side` for replicas that listen at `listens`, and returns
+    /// their fronts. The OS picks the ports.
+    pub fn start(
         listens: &[SocketAddr],
         side: IpAddr,
         seed: u64,
@@ -180,7 +149,6 @@ impl Proxy {
         Self {
             nodes,
             links: (0..nodes * nodes).map(|_| Arc::default()).collect(),
-            pairs: vec![None; nodes * nodes],
             delayed_tx,
             is_stopped: Arc::default(),
         }
@@ -218,11 +186,6 @@ impl Proxy {
                 }
             }
         });
-    }
-
-    /// Returns the addresses used when `from` dials `to`.
-    pub fn pair(&self, from: usize, to: usize) -> Pair {
-        self.pairs[from * self.nodes + to].expect("every two replicas have a proxy")
     }
 
     /// Changes the rule of one direction.

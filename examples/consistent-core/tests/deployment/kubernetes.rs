@@ -168,7 +168,7 @@ fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
 }
 
 #[test]
-#[ignore = "needs etcd and the programs of a Kubernetes control plane"]
+#[ignore = "kubernetes: needs etcd and the programs of a Kubernetes control plane"]
 fn control_plane_moves_from_etcd_and_survives_wiped_members_and_a_restore() {
     let apiserver = find_program("KUBE_APISERVER", &["kube-apiserver"]);
     let etcd = find_program("ETCD", &["etcd"]);

@@ -93,7 +93,7 @@ async fn revisions_give_a_linearizable_order_under_faults() {
 /// A client watches all keys and reads nothing during a million writes. No member buffers the
 /// events, and the client finally learns the oldest available revision.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes, and needs a release build"]
+#[ignore = "load: takes minutes"]
 async fn a_watch_that_is_not_read_costs_no_memory() {
     const WRITERS: usize = 256;
     const ROUNDS: usize = 10;

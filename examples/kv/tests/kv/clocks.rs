@@ -10,7 +10,7 @@ use serde_json::Value;
 use testkit::{Process, wait_for};
 
 use crate::support::client::Answer;
-use crate::support::cluster::{Cluster, binary};
+use crate::support::cluster::{Cluster, binary, paxosctl_binary};
 
 const DECADE_MILLIS: u64 = 315_360_000_000;
 
@@ -37,7 +37,8 @@ struct Shifted {
 impl Shifted {
     fn start() -> Self {
         let mut shifted = Self { cluster: Cluster::laid_out(3), children: [None, None, None] };
-        let (source, library) = (shifted.file("shim.c", 0), shifted.file("shim.so", 0));
+        let source = shifted.file("shim.c", 0);
+        let library = shifted.file("shim.so", 0);
         fs::write(&source, SHIM).unwrap();
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-o"]).arg(library).arg(source);
@@ -79,7 +80,7 @@ impl Shifted {
     }
 
     fn paxosctl(&self, arguments: &[&str], id: u16) -> String {
-        let mut command = testkit::command(env!("CARGO_BIN_EXE_paxosctl"));
+        let mut command = testkit::command(paxosctl_binary());
         let output = command.args(arguments).arg(self.cluster.home(id)).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }

@@ -32,7 +32,8 @@ fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
         places.extend(found.map(|at| (path.clone(), at)));
     }
     let (path, byte) = &places[scatter(state) as usize % places.len()];
-    let (mut bytes, bit) = (fs::read(path).unwrap(), scatter(state) % 8);
+    let mut bytes = fs::read(path).unwrap();
+    let bit = scatter(state) % 8;
     bytes[*byte] ^= 1 << bit;
     fs::write(path, bytes).unwrap();
     testkit::erase_parity(path);
@@ -44,14 +45,16 @@ fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
 fn flipped(times: u64, is_any: bool) {
     let mut cluster = Cluster::started(3);
     cluster.leader();
-    let (mut state, mut told) = (0x5eed_0006, BTreeMap::new());
-    let (mut lost, mut led) = (0, 0);
+    let mut state = 0x5eed_0006;
+    let mut told = BTreeMap::new();
+    let mut lost = 0;
+    let mut led = 0;
     for turn in 0..times {
         let id = 1 + (turn % 3) as u16;
         let mut client = cluster.client(1 + ((turn + 1) % 3) as u16);
         for number in 0..20 {
-            let (key, value) =
-                (format!("key-{}", scatter(&mut state) % 500), format!("{turn}-{number}"));
+            let key = format!("key-{}", scatter(&mut state) % 500);
+            let value = format!("{turn}-{number}");
             wait_for("an acknowledged write", || {
                 (client.call(&["SET", &key, &value]).unwrap() == Answer::ok()).then_some(())
             });
@@ -59,7 +62,7 @@ fn flipped(times: u64, is_any: bool) {
         }
         cluster.process(id).signal("TERM");
         assert_eq!(cluster.process(id).wait(), 0);
-        let data = cluster.home(id).join("data");
+        let data = cluster.home(id).join("replica/data");
         // Damage from earlier flips is still in the file, but has been repaired.
         let before = verify(&data).unwrap();
         assert_eq!(before.lost, []);
@@ -105,7 +108,7 @@ fn p20_a_flipped_bit_is_repaired_by_the_next_start() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "long: takes minutes"]
 fn p20_fifty_flipped_bits_are_repaired() {
     flipped(50, true);
 }

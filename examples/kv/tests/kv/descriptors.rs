@@ -18,10 +18,9 @@ fn set_soft_limit(process: &str, files: u32) {
     );
 }
 
-/// Starts a replica, lowers its limit below even the reserved descriptors, and writes until the log
+/// Lowers the only replica's limit below even the reserved descriptors, and writes until the log
 /// needs a new segment. Returns the process id as well.
-fn waiting_replica() -> (Cluster, Client, String) {
-    let mut cluster = Cluster::started(1);
+fn waiting_replica(mut cluster: Cluster) -> (Cluster, Client, String) {
     cluster.leader();
     let mut client = cluster.client(1);
     assert_eq!(client.say("SET before 1").unwrap(), Answer::ok());
@@ -37,7 +36,7 @@ fn waiting_replica() -> (Cluster, Client, String) {
 
 #[test]
 fn log_and_admin_socket_resume_when_descriptors_return() {
-    let (mut cluster, mut client, process) = waiting_replica();
+    let (mut cluster, mut client, process) = waiting_replica(Cluster::started(1));
     let mut admin = UnixStream::connect(cluster.home(1).join("admin.sock")).unwrap();
     admin.set_read_timeout(Some(PATIENCE)).unwrap();
     admin.write_all(Request::Members.to_line().as_bytes()).unwrap();
@@ -52,9 +51,10 @@ fn log_and_admin_socket_resume_when_descriptors_return() {
     assert_eq!(client.say("GET before").unwrap(), Answer::Bulk(b"1".to_vec()));
 }
 
+/// A host's log outlives its nodes, so `kv run` ends this wait only after a timeout.
 #[test]
 fn shutdown_ends_the_wait_for_a_descriptor() {
-    let (mut cluster, _client, _) = waiting_replica();
+    let (mut cluster, _client, _) = waiting_replica(Cluster::served(1));
     cluster.process(1).signal("TERM");
     let code = cluster.process(1).wait();
     let output = cluster.process(1).output();

@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use testkit::wait_for;
 
-use crate::paxosctl::{PAXOSCTL, ask, complaint, done, everybody, json, paxosctl, settled, text};
+use crate::paxosctl::{ask, complaint, done, everybody, json, paxosctl, settled, text};
 use crate::support::client::{Answer, Client};
-use crate::support::cluster::{Cluster, binary, copy_dir, start_kv};
+use crate::support::cluster::{Cluster, binary, copy_dir, paxosctl_binary, start_kv};
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
 /// Returns the commands in the code block under a heading of docs/low-level-operations.md, split into words.
 fn documented(heading: &str) -> Vec<Vec<String>> {
-    let document = include_str!("../../docs/low-level-operations.md");
+    let document = include_str!("../../../../docs/low-level-operations.md");
     let (_, section) =
         document.split_once(&format!("\n## {heading}\n")).expect("the heading is there");
     let (_, block) = section.split_once("```sh\n").expect("a block follows");
@@ -31,7 +31,7 @@ fn documented(heading: &str) -> Vec<Vec<String>> {
 /// Builds a documented command that runs in the parent directory of `c`.
 fn command(words: &[String], within: &Path) -> Command {
     let program = match words[0].as_str() {
-        "paxosctl" => Path::new(PAXOSCTL),
+        "paxosctl" => paxosctl_binary(),
         "kv" => binary(),
         other => panic!("{other}"),
     };
@@ -48,7 +48,8 @@ fn run(words: &[String], within: &Path) -> Output {
 fn set(client: &mut Client, keys: std::ops::Range<u64>) -> BTreeMap<String, String> {
     let mut told = BTreeMap::new();
     for number in keys {
-        let (key, value) = (format!("key:{number}"), format!("value-{number}"));
+        let key = format!("key:{number}");
+        let value = format!("value-{number}");
         if client.say(&format!("SET {key} {value}")).unwrap() == Answer::ok() {
             told.insert(key, value);
         }
@@ -90,7 +91,7 @@ fn led_by_the_first(cluster: &Cluster) {
 
 #[test]
 fn documented_commands_recover_from_losing_a_majority() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     led_by_the_first(&cluster);
     let mut client = cluster.client(1);
     let mut told = set(&mut client, 0..150);
@@ -218,7 +219,7 @@ fn the_dead_are_refused(cluster: &mut Cluster) {
 /// completes.
 #[test]
 fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::served(1);
     cluster.leader();
     let mut client = cluster.client(1);
     let told = set(&mut client, 0..100);
@@ -231,7 +232,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
     for round in 0..40 {
         let home = cluster.scratch().join(format!("copy-{round}"));
         copy_dir(&cluster.home(1), &home);
-        let mut child = testkit::command(PAXOSCTL)
+        let mut child = testkit::command(paxosctl_binary())
             .args(["recover", home.to_str().unwrap(), YES])
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -266,7 +267,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
 /// After a clean shutdown and restart of all replicas, no write is lost and few elections are held.
 #[test]
 fn full_cluster_restart_loses_no_write() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     let leader = settled(&cluster) as u16;
     let mut told = set(&mut cluster.client(leader), 0..200);
     assert!(told.len() > 150, "{}", told.len());
@@ -313,7 +314,7 @@ fn full_cluster_restart_loses_no_write() {
 
 #[test]
 fn paxosctl_snapshots_trims_and_exports() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     let leader = settled(&cluster) as u16;
     let home = cluster.home(leader);
     let told = set(&mut cluster.client(leader), 0..100);

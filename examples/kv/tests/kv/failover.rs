@@ -29,13 +29,14 @@ fn depose(cluster: &mut Cluster) -> Duration {
 
 /// `KV_KILLS` overrides the number of kills.
 #[test]
-#[ignore = "takes some minutes, and needs an idle machine"]
+#[ignore = "load: takes some minutes, and needs an idle machine"]
 fn killed_leader_is_replaced_within_an_election_timeout() {
     let kills = std::env::var("KV_KILLS").map_or(100, |text| text.parse().unwrap());
     let mut cluster = Cluster::started(3);
     let mut took: Vec<_> = (0..kills).map(|_| depose(&mut cluster)).collect();
     took.sort_unstable();
-    let (median, longest) = (took[kills / 2], took[kills - 1]);
+    let median = took[kills / 2];
+    let longest = took[kills - 1];
     let slowest = &took[kills.saturating_sub(5)..];
     println!(
         "{kills} leaders killed: another one after {median:.1?} at the median, the slowest {slowest:.1?}"

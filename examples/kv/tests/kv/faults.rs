@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use testkit::{PATIENCE, wait_for};
 
 use crate::support::client::{Answer, Client};
-use crate::support::cluster::{Cluster, copy_dir};
+use crate::support::cluster::Cluster;
 
 /// Writes keys through any replica that answers, and records the acknowledged ones.
 pub(crate) struct Writer {
@@ -28,7 +28,9 @@ impl Writer {
         let acknowledged = Arc::new(Mutex::new(BTreeMap::new()));
         let count = Arc::new(AtomicUsize::new(0));
         let done = Arc::new(AtomicBool::new(false));
-        let (map, counter, end) = (acknowledged.clone(), count.clone(), done.clone());
+        let map = acknowledged.clone();
+        let counter = count.clone();
+        let end = done.clone();
         let thread = thread::spawn(move || {
             let mut client = None;
             let mut attempt = 0_usize;
@@ -129,7 +131,9 @@ impl Counting {
         let acknowledged = Arc::new(AtomicI64::new(1));
         let unknown = Arc::new(AtomicI64::new(0));
         let done = Arc::new(AtomicBool::new(false));
-        let (highest, lost, end) = (acknowledged.clone(), unknown.clone(), done.clone());
+        let highest = acknowledged.clone();
+        let lost = unknown.clone();
+        let end = done.clone();
         let thread = thread::spawn(move || {
             while !end.load(Ordering::Relaxed) {
                 match client.say("INCR n").unwrap() {
@@ -245,7 +249,8 @@ fn demo_cluster_keeps_its_data_across_restarts() {
     let arguments = ["--data", data.to_str().unwrap(), "--base-port", &base];
     let connect =
         |id| wait_for("a connection", || Client::connect(("127.0.0.1", port + id), PATIENCE).ok());
-    let (mut last, mut unknown) = (0, 0);
+    let mut last = 0;
+    let mut unknown = 0;
     for (round, links) in (1..).zip(["quic", "memory", "tcp", "tcp-plain"]) {
         let arguments = [&arguments[..], &["--transport", links]].concat();
         let mut process = crate::support::cluster::start_kv(&arguments);
@@ -274,26 +279,14 @@ fn demo_cluster_keeps_its_data_across_restarts() {
 struct Mounted(PathBuf);
 
 impl Mounted {
-    /// Mounts a file system of `mib` MiB over a directory, keeping the directory's contents.
-    fn over(dir: &Path, mib: u32) -> Self {
-        let aside = dir.with_extension("aside");
-        fs::rename(dir, &aside).unwrap();
-        fs::create_dir(dir).unwrap();
+    /// Mounts a file system of `mib` MiB on a new directory.
+    fn at(dir: &Path, mib: u32) -> Self {
+        fs::create_dir_all(dir).unwrap();
         let size = format!("size={mib}m");
         let mut mount = testkit::command("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir);
         assert!(mount.status().unwrap().success(), "mounting needs privileges");
-        let mounted = Self(dir.to_owned());
-        for entry in fs::read_dir(&aside).unwrap() {
-            let entry = entry.unwrap();
-            let (from, to) = (entry.path(), dir.join(entry.file_name()));
-            if from.is_dir() {
-                copy_dir(&from, &to);
-            } else {
-                fs::copy(from, to).unwrap();
-            }
-        }
-        mounted
+        Self(dir.to_owned())
     }
 }
 
@@ -307,10 +300,14 @@ impl Drop for Mounted {
 /// p31, on a real full disk: the replica reports it while the others keep serving, and recovers by
 /// itself once there is space.
 #[test]
-#[ignore = "mounts a file system of 20 MiB, which needs privileges"]
+#[ignore = "long: mounts a file system in a user namespace of Linux"]
 fn p31_cluster_survives_one_full_disk_and_the_replica_recovers() {
-    let mut cluster = Cluster::laid_out(3);
-    let small = Mounted::over(&cluster.home(1).join("data"), 20);
+    if !testkit::in_child_process(&["unshare", "--map-root-user", "--mount"]) {
+        return;
+    }
+
+    let mut cluster = Cluster::new(3);
+    let small = Mounted::at(&cluster.home(1), 20);
     (1..=3).for_each(|id| cluster.start(id));
     cluster.leader();
     cluster.wait_until_equal();

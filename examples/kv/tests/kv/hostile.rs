@@ -33,7 +33,9 @@ impl Load {
             <(Arc<AtomicBool>, Arc<AtomicU64>, Arc<AtomicU64>)>::default();
         let write = |id| {
             let mut client = cluster.client(id);
-            let (done, written, refused) = (done.clone(), written.clone(), refused.clone());
+            let done = done.clone();
+            let written = written.clone();
+            let refused = refused.clone();
             thread::spawn(move || {
                 let key = format!("key {id}");
                 while !done.load(Ordering::Relaxed) {
@@ -52,7 +54,8 @@ impl Load {
 
     /// Returns the writes per second while `meanwhile` runs.
     fn rate<T>(&self, meanwhile: impl FnOnce() -> T) -> (f64, T) {
-        let (begin, before) = (Instant::now(), self.written.load(Ordering::Relaxed));
+        let begin = Instant::now();
+        let before = self.written.load(Ordering::Relaxed);
         let result = meanwhile();
         let written = self.written.load(Ordering::Relaxed) - before;
         (written as f64 / begin.elapsed().as_secs_f64(), result)
@@ -76,7 +79,8 @@ fn links_lost(cluster: &mut Cluster) -> usize {
 fn memory(cluster: &Cluster) -> u64 {
     let memory = (1..TRAITOR).map(|id| {
         let read = |name| cluster.info_of("memory", id, name).unwrap().parse::<u64>().unwrap();
-        let (used, bound) = (read("used_memory_rss"), read("used_memory_rss_bound"));
+        let used = read("used_memory_rss");
+        let bound = read("used_memory_rss_bound");
         assert!(
             used <= bound,
             "replica {id} has {used} bytes in memory, and {bound} are its bound"
@@ -97,7 +101,8 @@ fn withstand(time: Duration, least: f64) {
         (1..TRAITOR).map(|id| ([127, 0, 0, 1], cluster.port(id) + 100).into()).collect();
     let load = Load::start(&cluster);
     thread::sleep(time / 30);
-    let (mut before, mut faults) = (links_lost(&mut cluster), Vec::new());
+    let mut before = links_lost(&mut cluster);
+    let mut faults = Vec::new();
     let only = std::env::var("HOSTILE_PATTERN").ok();
     let mut patterns = PATTERNS.to_vec();
     patterns.retain(|one| {
@@ -150,7 +155,7 @@ fn hostile_sources_stop_no_replica_and_no_link() {
 }
 
 #[test]
-#[ignore = "takes seven minutes, and needs a release build on an idle machine"]
+#[ignore = "load: takes seven minutes"]
 fn hostile_sources_leave_half_the_throughput() {
     let seconds = std::env::var("HOSTILE_SECONDS").map_or(60, |text| text.parse().unwrap());
     withstand(Duration::from_secs(seconds), 0.5);

@@ -15,9 +15,11 @@ fn names_listen_dual_stack_and_explicit_addresses_stay() {
 #[test]
 fn control_characters_are_refused_and_never_printed() {
     let cluster = Cluster::laid_out(1);
-    let (home, new) = (cluster.home(1), cluster.scratch().join("new"));
+    let home = cluster.home(1);
+    let new = cluster.scratch().join("new");
     edit(&home.join("config.toml"), "address = \"", "address = \"\\u001b[2J");
-    let (home, dir) = (home.to_str().unwrap(), new.to_str().unwrap());
+    let home = home.to_str().unwrap();
+    let dir = new.to_str().unwrap();
     for (arguments, expected) in [
         (&["init", dir, "--hosts", "a\u{1b}b"][..], "a name or address without a port"),
         (&["init", dir, "--hosts", "a\"b"], "a name or address without a port"),

@@ -50,7 +50,7 @@ fn assert_never_starts(home: &Path) {
 
 /// Starts three replicas. Returns the cluster, the leader, a follower and the third replica.
 fn three_and_roles() -> (Cluster, u16, u16, u16) {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::served(3);
     let leader = cluster.leader();
     let follower = follower_of(&cluster, leader);
     let third = cluster.ids().find(|id| ![leader, follower].contains(id)).unwrap();

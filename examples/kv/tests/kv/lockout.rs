@@ -3,12 +3,12 @@
 use testkit::wait_for;
 
 use crate::support::client::Answer;
-use crate::support::cluster::{Cluster, edit, free_base_port, setting};
+use crate::support::cluster::{Cluster, edit, free_base_port, paxosctl_binary, setting};
 
 /// Runs `paxosctl` until the leader accepts the change, or refuses it for a reason that lasts.
 fn change(cluster: &Cluster, order: &str) -> Result<(), String> {
     wait_for(order, || {
-        let mut command = testkit::command(env!("CARGO_BIN_EXE_paxosctl"));
+        let mut command = testkit::command(paxosctl_binary());
         command.args(order.split_whitespace()).arg(cluster.scratch().join("c"));
         let output = command.output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
@@ -34,7 +34,7 @@ fn pin(cluster: &Cluster, id: u16) -> String {
 fn wrong_pin_is_refused_for_every_voter_that_the_quorum_needs() {
     let wrong = "ab".repeat(32);
     for voters in [1, 2] {
-        let cluster = Cluster::started(voters);
+        let cluster = Cluster::served(voters);
         write(&cluster, 1);
         for id in cluster.ids() {
             let refusal = change(&cluster, &format!("move --replica {id} --key {wrong}"));
@@ -50,7 +50,7 @@ fn wrong_pin_is_refused_for_every_voter_that_the_quorum_needs() {
 
 #[test]
 fn wrong_pin_for_a_minority_can_be_undone_and_a_second_one_is_refused() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::served(3);
     write(&cluster, 1);
     let leader = cluster.leader();
     let others: Vec<_> = cluster.ids().filter(|id| *id != leader).collect();
@@ -65,7 +65,7 @@ fn wrong_pin_for_a_minority_can_be_undone_and_a_second_one_is_refused() {
 
 #[test]
 fn removed_id_cannot_be_added_again() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::served(1);
     let place = format!("--address 127.0.0.1:{} --key {}", cluster.port(102), "ab".repeat(32));
     change(&cluster, &format!("observe --replica 2 {place}")).unwrap();
     change(&cluster, "remove --replica 2").unwrap();
@@ -82,14 +82,15 @@ fn removed_id_cannot_be_added_again() {
 
 #[test]
 fn addresses_edited_after_a_membership_change_are_dialled() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     change(&cluster, "quorums --quorums accepting:2").unwrap();
     cluster.ids().for_each(|id| write(&cluster, id));
     let base = free_base_port();
     for id in cluster.ids() {
         cluster.kill(id);
         for peer in cluster.ids() {
-            let (old, new) = (cluster.port(100 + peer), base + 100 + peer);
+            let old = cluster.port(100 + peer);
+            let new = base + 100 + peer;
             edit(&cluster.home(id).join("config.toml"), &format!(":{old}\""), &format!(":{new}\""));
         }
     }

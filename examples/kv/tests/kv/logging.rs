@@ -30,7 +30,8 @@ fn control_characters_are_escaped() {
 #[test]
 fn demo_log_lines_name_their_replica() {
     let scratch = tempfile::tempdir().unwrap();
-    let (data, port) = (scratch.path().join("d"), free_base_port().to_string());
+    let data = scratch.path().join("d");
+    let port = free_base_port().to_string();
     let kv = start_kv(&["--data", data.to_str().unwrap(), "--base-port", &port]);
     let output = wait_for("a leader", || {
         let output = kv.output();
@@ -58,7 +59,7 @@ fn an_even_number_of_voters_is_a_warning() {
 
 #[test]
 fn a_lost_leader_is_a_warning() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     let leader = settled(&cluster) as u16;
     let others: Vec<_> = cluster.ids().filter(|&id| id != leader).collect();
     cluster.kill(leader);

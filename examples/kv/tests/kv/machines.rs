@@ -12,7 +12,8 @@ use crate::support::cluster::{free_base_port, run, start_kv};
 #[test]
 fn each_replica_is_moved_to_its_host_and_started_there() {
     let scratch = tempfile::tempdir().unwrap();
-    let (laid, base) = (scratch.path().join("c"), free_base_port());
+    let laid = scratch.path().join("c");
+    let base = free_base_port();
     let port = base.to_string();
     let hosts = "127.0.0.1,127.0.0.2,127.0.0.3";
     let output = run(&["init", laid.to_str().unwrap(), "--hosts", hosts, "--base-port", &port]);

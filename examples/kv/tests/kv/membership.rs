@@ -12,15 +12,14 @@ use serde_json::Value;
 use testkit::wait_for;
 
 use crate::support::client::{Answer, Client};
-use crate::support::cluster::{Cluster, run, start_kv};
+use crate::support::cluster::{Cluster, paxosctl_binary, run, start_kv};
 
-const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 /// Time after which a client tries another replica.
 const IMPATIENCE: Duration = Duration::from_secs(3);
 
 fn paxosctl(line: &str) -> Output {
     let arguments = line.split_whitespace();
-    testkit::command(PAXOSCTL).args(arguments).output().unwrap()
+    testkit::command(paxosctl_binary()).args(arguments).output().unwrap()
 }
 
 fn place(cluster: &Cluster) -> String {
@@ -60,8 +59,10 @@ fn change(cluster: &Cluster, order: &str) {
 
 /// Runs `kv join` and returns the `paxosctl` command that it prints, without the node argument.
 fn join(cluster: &Cluster, id: u16, more: &[&str]) -> String {
-    let (home, of) = (cluster.home(id), place(cluster));
-    let (id, port) = (id.to_string(), (cluster.port(0)).to_string());
+    let home = cluster.home(id);
+    let of = place(cluster);
+    let id = id.to_string();
+    let port = (cluster.port(0)).to_string();
     let mut arguments = vec!["join", home.to_str().unwrap(), "--of", &of, "--replica", &id];
     arguments.extend(["--base-port", &port]);
     arguments.extend(more);
@@ -90,9 +91,11 @@ struct Heard {
 
 impl Load {
     fn start(ports: Vec<u16>) -> Self {
-        let (running, ports) = (Arc::new(AtomicBool::new(true)), Arc::new(Mutex::new(ports)));
+        let running = Arc::new(AtomicBool::new(true));
+        let ports = Arc::new(Mutex::new(ports));
         let clients = (0..3).map(|turn| {
-            let (running, ports) = (Arc::clone(&running), Arc::clone(&ports));
+            let running = Arc::clone(&running);
+            let ports = Arc::clone(&ports);
             thread::spawn(move || Self::raise(&running, &ports, turn))
         });
         let clients = clients.collect();
@@ -213,7 +216,7 @@ fn step(cluster: &mut Cluster, load: &Load, voters: &mut BTreeSet<u16>, to: usiz
 }
 
 fn walk(sizes: &[usize]) {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::served(1);
     let mut voters = BTreeSet::from([1]);
     leader(&cluster);
     let load = Load::start(vec![cluster.port(1)]);
@@ -239,7 +242,7 @@ fn r46_one_three_one_under_load_with_a_kill_in_each_step() {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "long: takes half a minute"]
 fn r46_one_three_five_three_one_three_under_load_with_a_kill_in_each_step() {
     walk(&[3, 5, 3, 1, 3]);
 }
@@ -252,7 +255,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     let commands: Vec<_> = block.split("```").next().unwrap().lines().collect();
     assert_eq!(commands.len(), 3, "{commands:?}");
 
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     leader(&cluster);
     wait_for("a write", || cluster.client(1).say("SET k v").ok().filter(|a| *a == Answer::ok()));
     cluster.kill(3);
@@ -296,7 +299,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
 /// peer that it reaches must still report the removal, not an unknown key.
 #[test]
 fn long_removed_replica_learns_of_its_removal_and_stops() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     let gone = leader(&cluster) % 3 + 1;
     cluster.kill(gone);
     change(&cluster, &format!("remove --replica {gone}"));
@@ -324,12 +327,13 @@ fn long_removed_replica_learns_of_its_removal_and_stops() {
 
 #[test]
 fn moved_member_is_reached_on_its_new_port() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::served(3);
     let lead = leader(&cluster);
     let moved = cluster.ids().find(|id| *id != lead).unwrap();
     cluster.process(moved).signal("INT");
     assert_eq!(cluster.process(moved).wait(), 0);
-    let (from, to) = (cluster.port(moved) + 100, cluster.port(9) + 100);
+    let from = cluster.port(moved) + 100;
+    let to = cluster.port(9) + 100;
     let config = cluster.home(moved).join("config.toml");
     let listen = |port: u16| format!("listen = \"127.0.0.1:{port}\"");
     crate::support::cluster::edit(&config, &listen(from), &listen(to));
@@ -345,7 +349,7 @@ fn moved_member_is_reached_on_its_new_port() {
 
 #[test]
 fn invalid_membership_commands_fail_and_change_nothing() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::served(3);
     leader(&cluster);
     let c = place(&cluster);
     let key = "ab".repeat(32);
@@ -376,7 +380,8 @@ fn invalid_membership_commands_fail_and_change_nothing() {
             (output.status.code() == Some(code) && told.contains(words)).then_some(())
         });
     }
-    let (taken, home) = (cluster.home(3), cluster.home(4));
+    let taken = cluster.home(3);
+    let home = cluster.home(4);
     for (dir, id, of, words) in [
         (&taken, "4", c.as_str(), "exists already"),
         (&home, "3", c.as_str(), "replica 3 is a member, or was one"),

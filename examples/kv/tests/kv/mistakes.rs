@@ -223,7 +223,7 @@ fn init_prints_start_commands_and_version_is_printed() {
 
 #[test]
 fn second_process_on_a_directory_fails_and_the_first_continues() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::served(1);
     cluster.leader();
     let line = serve(&cluster, 1);
     assert!(line.contains("in use by another"), "{line}");
@@ -238,7 +238,8 @@ fn second_process_on_a_directory_fails_and_the_first_continues() {
 #[test]
 fn another_replicas_log_is_refused() {
     let cluster = Cluster::laid_out(2);
-    let (one, two) = (cluster.home(1), cluster.home(2));
+    let one = cluster.home(1);
+    let two = cluster.home(2);
     fs::remove_dir_all(one.join("data")).unwrap();
     crate::support::cluster::copy_dir(&two.join("data"), &one.join("data"));
     let line = serve(&cluster, 1);
@@ -247,7 +248,7 @@ fn another_replicas_log_is_refused() {
 
 #[test]
 fn banner_shows_the_replica_and_its_memory_limit() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::served(1);
     cluster.leader();
     for text in ["replica 1 of cluster", "clients on 127.0.0.1:", "memory stays under"] {
         // The replica may become leader before its banner has been read.

@@ -98,7 +98,8 @@ fn parses_serve_options() {
     };
     check("", |_| ());
     check("--snapshot-mib 3 --transport tcp,quic,tcp-plain --snapshot-rate 5", |serve| {
-        (serve.run.snapshot_mib, serve.snapshot_rate) = (3, 5);
+        serve.run.snapshot_mib = 3;
+        serve.snapshot_rate = 5;
         serve.transport = vec![Carrier::Tcp, Carrier::Quic, Carrier::TcpPlain];
     });
     check("--admin s", |serve| serve.admin = Some("s".into()));

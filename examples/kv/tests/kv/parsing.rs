@@ -125,7 +125,8 @@ fn an_oversized_request_gets_one_error_and_is_not_buffered() {
     let many: Vec<&[u8]> = vec![b"x"; ARGUMENTS_MAX + 1];
     let stream = [encode(&[b"MSET", &large, &large, b""]), encode(&many), encode(&[b"PING"])];
     for step in [1, 7, 1460] {
-        let (mut parser, mut arguments) = (Parser::new(), Vec::new());
+        let mut parser = Parser::new();
+        let mut arguments = Vec::new();
         let mut seen = Vec::new();
         for piece in stream.concat().chunks(step) {
             parser.buffer_mut().extend_from_slice(piece);

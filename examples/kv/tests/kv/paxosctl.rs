@@ -10,12 +10,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use testkit::{PATIENCE, wait_for};
 
-use crate::support::cluster::{Cluster, start_kv};
-
-pub(crate) const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
+use crate::support::cluster::{Cluster, paxosctl_binary, start_kv};
 
 pub(crate) fn paxosctl<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> Output {
-    testkit::command(PAXOSCTL).args(arguments).output().unwrap()
+    testkit::command(paxosctl_binary()).args(arguments).output().unwrap()
 }
 
 /// Runs a subcommand against a node or a directory of nodes.
@@ -114,7 +112,7 @@ fn a_watch_prints_each_change() {
     let mut cluster = Cluster::started(3);
     let leader = settled(&cluster);
     let place = cluster.home(leader as u16);
-    let mut child = testkit::command(PAXOSCTL)
+    let mut child = testkit::command(paxosctl_binary())
         .args(["watch", "--json", place.to_str().unwrap()])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -154,7 +152,8 @@ fn admin_request_takes_effect_after_the_client_disconnects() {
 #[test]
 fn paxosctl_distinguishes_unreachable_from_refused() {
     let mut cluster = Cluster::started(3);
-    let (leader, place) = (settled(&cluster), everybody(&cluster));
+    let leader = settled(&cluster);
+    let place = everybody(&cluster);
     let paused = (leader % 3 + 1) as u16;
     // A paused process accepts connections but never replies.
     cluster.process(paused).signal("STOP");
@@ -210,7 +209,7 @@ fn paxosctl_usage_errors_exit_with_code_two() {
     assert!(complaint(&paxosctl(&nothing), 2).contains("paxosctl --help"));
     assert!(complaint(&paxosctl(&["explode", "c"]), 2).contains("subcommand 'explode'"));
     assert!(complaint(&paxosctl(&["status"]), 2).contains("name a node"));
-    assert!(complaint(&paxosctl(&["status", file!()]), 2).contains("neither a socket nor"));
+    assert!(complaint(&paxosctl(&["status", "Cargo.toml"]), 2).contains("neither a socket nor"));
     let help = paxosctl(&["--help"]);
     assert_eq!(help.status.code(), Some(0));
     let verbs = [
@@ -233,7 +232,6 @@ fn paxosctl_usage_errors_exit_with_code_two() {
     }
 }
 
-#[cfg(feature = "service")]
 #[test]
 fn secret_prints_a_new_valid_secret_each_time() {
     let secrets = [(); 2].map(|()| {

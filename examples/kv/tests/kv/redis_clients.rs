@@ -33,7 +33,7 @@ fn ioredis_gets_the_replies_of_redis() {
 #[ignore = "external: needs redis-server, openssl and Python"]
 fn kv_agrees_with_redis_and_serves_client_libraries() {
     let mut command =
-        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/resp-server/acceptance/run"));
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../resp-server/acceptance/run"));
     command.arg(binary()).arg(free_ports(8).to_string());
     assert!(command.status().unwrap().success());
 }

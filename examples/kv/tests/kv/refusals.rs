@@ -27,7 +27,8 @@ fn peer_with_an_unknown_key_is_rejected() {
     let stranger = Cluster::laid_out(1);
     // Replica 3 uses a key that the others do not know.
     let home = cluster.home(3);
-    let (known, unknown) = (setting(&home, "pin", 2), setting(&stranger.home(1), "pin", 0));
+    let known = setting(&home, "pin", 2);
+    let unknown = setting(&stranger.home(1), "pin", 0);
     edit(&home.join("config.toml"), &known, &unknown);
     fs::copy(stranger.home(1).join("key.pem"), home.join("key.pem")).unwrap();
     cluster.start(1);
@@ -41,7 +42,8 @@ fn another_cluster() {
     let other = Cluster::laid_out(3);
     // Replica 3 has the right key, but another cluster's log and id.
     let home = cluster.home(3);
-    let (ours, theirs) = (setting(&home, "cluster", 0), setting(&other.home(3), "cluster", 0));
+    let ours = setting(&home, "cluster", 0);
+    let theirs = setting(&other.home(3), "cluster", 0);
     edit(&home.join("config.toml"), &ours, &theirs);
     fs::remove_dir_all(home.join("data")).unwrap();
     copy_dir(&other.home(3).join("data"), &home.join("data"));
@@ -55,7 +57,8 @@ fn anothers_id() {
     let mut cluster = Cluster::laid_out(3);
     // A replica that claims id 2 uses replica 3's key.
     let home = cluster.home(2);
-    let (two, three) = (setting(&home, "pin", 1), setting(&home, "pin", 2));
+    let two = setting(&home, "pin", 1);
+    let three = setting(&home, "pin", 2);
     let config = home.join("config.toml");
     edit(&config, &three, "swapped");
     edit(&config, &two, &three);

@@ -20,7 +20,7 @@ type Contents = Vec<(String, Vec<u8>)>;
 
 fn unpack(archive: &str) -> TempDir {
     testkit::unpack(
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(archive),
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures").join(archive),
     )
 }
 
@@ -93,7 +93,8 @@ fn assert_membership(home: &Path) {
 #[test]
 fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
     let scratch = unpack("kv.tar.gz");
-    let (dir, base_port) = (scratch.path().join("kv"), free_base_port());
+    let dir = scratch.path().join("kv");
+    let base_port = free_base_port();
     let address = |port: u16| format!("127.0.0.1:{port}");
     for id in REPLICAS {
         let config = dir.join(format!("{id}/config.toml"));
@@ -114,7 +115,8 @@ fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
         wait_for("the three stored sessions", || (sessions(&home) == 3).then_some(()));
     }
     for id in REPLICAS {
-        let (replica, address) = (id.to_string(), address(base_port + 100 + id));
+        let replica = id.to_string();
+        let address = address(base_port + 100 + id);
         done("move", &dir, &["--replica", &replica, "--address", &address]);
     }
     write_through_each(base_port, &mut contents);
@@ -135,10 +137,12 @@ fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
 
 fn assert_backup_restores(backup: &str, mut contents: Contents) {
     let scratch = unpack("kv-backups.tar.gz");
-    let (dir, backup) = (scratch.path().join("c"), scratch.path().join(backup));
+    let dir = scratch.path().join("c");
+    let backup = scratch.path().join(backup);
     let base_port = free_base_port();
     let port = base_port.to_string();
-    let (name, from) = (dir.to_str().unwrap(), backup.to_str().unwrap());
+    let name = dir.to_str().unwrap();
+    let from = backup.to_str().unwrap();
     let output = run(&["init", name, "--replicas", "3", "--base-port", &port, "--from", from]);
     assert!(output.status.success(), "{output:?}");
     let _processes = serve_all(&dir);

@@ -4,11 +4,12 @@ use std::process::Output;
 
 use testkit::wait_for;
 
-use crate::paxosctl::{PAXOSCTL, ask, complaint, json, text};
+use crate::paxosctl::{ask, complaint, json, text};
 use crate::run::{SECRET, Site};
+use crate::support::cluster::paxosctl_binary;
 
 fn run_with(site: &Site, secret: &str, line: &str) -> Output {
-    let mut command = testkit::command(PAXOSCTL);
+    let mut command = testkit::command(paxosctl_binary());
     command.env("PAXOS_PEERS", [1, 2, 3].map(|node| site.peer(node)).join(","));
     command.env("PAXOS_SECRET", secret).args(line.split(' ')).output().unwrap()
 }

@@ -30,7 +30,8 @@ fn hello_switches_the_protocol_at_its_place_in_a_pipeline() {
 #[test]
 fn names_belong_to_one_connection_and_a_failed_hello_changes_nothing() {
     let server = Server::start();
-    let (mut client, mut other) = (server.client(), server.client());
+    let mut client = server.client();
+    let mut other = server.client();
     assert_eq!(client.say("HELLO 3 SETNAME me AUTH nobody x").unwrap().error_word(), "WRONGPASS");
     assert_eq!(client.say("CLIENT GETNAME").unwrap(), Answer::Nil);
     assert!(matches!(client.say("HELLO 3 AUTH default x SETNAME me").unwrap(), Answer::Map(_)));

@@ -19,7 +19,8 @@ fn set(cluster: &Cluster, id: u16, value: u32) {
 fn replica_that_kept_the_lost_writes_stops_and_the_others_raise_an_alarm() {
     let mut cluster = Cluster::started(3);
     (1..=3).for_each(|id| set(&cluster, id, 100));
-    let (data, image) = (cluster.home(3).join("data"), cluster.scratch().join("image"));
+    let data = cluster.home(3).join("replica/data");
+    let image = cluster.scratch().join("image");
     cluster.kill(2);
     cluster.process(3).signal("STOP");
     copy_dir(&data, &image);

@@ -105,7 +105,8 @@ fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
     let mut nodes = [3, 2, 1].map(|node| site.start(node));
     nodes.reverse();
     site.wait_for_answer(1, "SET k0 0", &Answer::ok());
-    let (acknowledged, is_over) = (Mutex::new(BTreeSet::from([0])), AtomicBool::new(false));
+    let acknowledged = Mutex::new(BTreeSet::from([0]));
+    let is_over = AtomicBool::new(false);
     let count = || acknowledged.lock().unwrap().len();
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -8,6 +8,7 @@ use testkit::{Minio, PATIENCE, Process, wait_for_within};
 use crate::paxosctl::ask;
 use crate::run::{SECRET, Site};
 use crate::support::client::Answer;
+use crate::support::cluster::paxosctl_binary;
 
 const LAST_SUCCESS: &str = "paxos_backup_last_success_timestamp_seconds ";
 const PROBLEM: &str = r#"paxos_problem{name="backup_failed",severity="warning"} "#;
@@ -25,7 +26,7 @@ fn start(site: &Site, node: u16, variables: &Variables) -> Process {
 }
 
 fn paxosctl(variables: &Variables, arguments: &[&str]) -> Output {
-    let mut command = testkit::command(env!("CARGO_BIN_EXE_paxosctl"));
+    let mut command = testkit::command(paxosctl_binary());
     command.envs(variables.to_vec()).args(arguments).output().unwrap()
 }
 

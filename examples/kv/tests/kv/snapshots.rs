@@ -47,7 +47,8 @@ fn map_clone_is_unaffected_by_later_writes() {
 }
 
 fn set(number: u64) -> Op {
-    let (key, value) = (key(number), Bytes::from(vec![number as u8; number as usize % 300]));
+    let key = key(number);
+    let value = Bytes::from(vec![number as u8; number as usize % 300]);
     Op::Write(Write::Set { key, value, condition: Condition::Always, old: false })
 }
 
@@ -57,7 +58,8 @@ fn image_of(store: &Store) -> Vec<u8> {
 
 #[test]
 fn equal_maps_have_equal_images_that_restore_completely() {
-    let (mut rising, mut falling) = (Store::default(), Store::default());
+    let mut rising = Store::default();
+    let mut falling = Store::default();
     rising.execute((0..5_000).map(set).collect());
     falling.execute((0..5_000).rev().map(set).collect());
     let image = image_of(&rising);
@@ -84,11 +86,12 @@ fn equal_maps_have_equal_images_that_restore_completely() {
 /// Measures the pauses in apply from taking a snapshot and from copy-on-write, with a million 1 KiB
 /// values and batches of a thousand writes. The limit is asserted only in release builds.
 #[test]
-#[ignore = "takes 3 GiB of memory, and needs a release build"]
+#[ignore = "load: takes 3 GiB of memory"]
 fn a_snapshot_of_a_gib_pauses_apply_no_longer_than_five_milliseconds() {
     const KEYS: u64 = 1 << 20;
     let set = |number: u64| {
-        let (key, value) = (key(number % KEYS), Bytes::from(vec![number as u8; 1024]));
+        let key = key(number % KEYS);
+        let value = Bytes::from(vec![number as u8; 1024]);
         Op::Write(Write::Set { key, value, condition: Condition::Always, old: false })
     };
     let mut store = Store::default();
@@ -152,7 +155,8 @@ fn write(cluster: &Cluster, id: u16, mib: usize) {
     let mut client = cluster.client(id);
     let value = vec![b'x'; VALUE_BYTES];
     let mut left = mib * (MIB as usize) / VALUE_BYTES;
-    let (mut number, mut refused) = (0, 0);
+    let mut number = 0;
+    let mut refused = 0;
     while left > 0 {
         let many = left.min(16);
         for _ in 0..many {
@@ -177,7 +181,7 @@ fn write(cluster: &Cluster, id: u16, mib: usize) {
 /// segments in use. A replica that was down and is behind both peers' logs receives a snapshot.
 #[test]
 fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot() {
-    let mut cluster = Cluster::laid_out(3);
+    let mut cluster = Cluster::new(3);
     let start = |cluster: &mut Cluster, id| cluster.start_with(id, &["--snapshot-mib", "2"]);
     for id in 1..=3 {
         start(&mut cluster, id);

@@ -85,12 +85,14 @@ fn a_full_queue_drops_its_oldest_lines_and_says_how_many() {
     let (stream, reader) = full_stream();
     let queue = Queue::spawn(stream.into(), Some(|lines| format!("dropped {lines}\n"))).unwrap();
     (0..LINES).for_each(|number| queue.push(format!("{number:01000}\n")));
-    let (mut next, mut dropped) = (0, 0);
+    let mut next = 0;
+    let mut dropped = 0;
     let lines = BufReader::new(reader).lines().map(Result::unwrap);
     for line in lines.filter(|line| !line.is_empty()) {
         if let Some(count) = line.strip_prefix("dropped ") {
             let count: u64 = count.parse().unwrap();
-            (next, dropped) = (next + count, dropped + count);
+            next = next + count;
+            dropped = dropped + count;
             continue;
         }
         assert_eq!(line.parse(), Ok(next));

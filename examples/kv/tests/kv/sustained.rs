@@ -46,8 +46,10 @@ fn write(client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
 /// Like [`write`], with values of the given size.
 fn write_values_of(bytes: u64, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> u64 {
     let mut keys = keys.into_iter();
-    let (mut again, mut waiting) = (Vec::new(), VecDeque::new());
-    let (mut written, mut refused) = (0, 0);
+    let mut again = Vec::new();
+    let mut waiting = VecDeque::new();
+    let mut written = 0;
+    let mut refused = 0;
     loop {
         let has_room = (waiting.len() as u64) < PIPELINE;
         if let Some(key) = has_room.then(|| again.pop().or_else(|| keys.next())).flatten() {
@@ -87,10 +89,12 @@ impl Load {
     }
 
     fn with_values_of(bytes: u64, cluster: &Cluster, ids: &[u16], keys: u64) -> Self {
-        let (done, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let done = Arc::new(AtomicBool::new(false));
+        let written = Arc::new(AtomicU64::new(0));
         let threads = (0..4).map(|place| {
             let mut client = cluster.client(ids[place % ids.len()]);
-            let (done, written) = (Arc::clone(&done), Arc::clone(&written));
+            let done = Arc::clone(&done);
+            let written = Arc::clone(&written);
             thread::spawn(move || {
                 let mut state = place as u64;
                 while !done.load(Ordering::Relaxed) {
@@ -127,22 +131,24 @@ fn fill(cluster: &Cluster, ids: &[u16], keys: u64) {
 
 /// LWM-1: two million writes of 1 KiB to 10,000 keys. `KV_WRITES` overrides the number of writes.
 #[test]
-#[ignore = "writes 6 GiB, and needs a release build"]
+#[ignore = "load: writes 6 GiB"]
 fn lwm_1_disk_and_memory_stay_bounded_under_two_million_writes() {
     const KEYS: u64 = 10_000;
     let writes = size("KV_WRITES", 2_000_000);
-    let mut cluster = Cluster::laid_out(3);
-    (1..=3).for_each(|id| cluster.start(id));
-    cluster.leader();
+    let cluster = Cluster::started(3);
     // The limit follows from `kv`'s settings: 64 MiB of log between snapshots, as much in reserve,
     // and the window while a snapshot is written, all with headers and checksums; two images; and 4
     // MiB segments (one active, one half trimmed, and spares).
-    let (log, reserve, window, image) = (64, 64, 32, KEYS * (VALUE_BYTES + 64) / MIB + 1);
+    let log = 64;
+    let reserve = 64;
+    let window = 32;
+    let image = KEYS * (VALUE_BYTES + 64) / MIB + 1;
     let bound = ((log + reserve + window) * 9 / 8 + 2 * image + 6 * 4) * MIB;
     println!("bound of the disk of each replica: {} MiB", bound / MIB);
     let begin = Instant::now();
     let load = Load::start(&cluster, &[1, 2, 3], KEYS);
-    let (mut disk, mut memory) = ([0; 3], Vec::new());
+    let mut disk = [0; 3];
+    let mut memory = Vec::new();
     for quarter in 1..=4 {
         loop {
             for (id, most) in (1..).zip(&mut disk) {
@@ -182,16 +188,15 @@ fn lwm_1_disk_and_memory_stay_bounded_under_two_million_writes() {
 /// million more. Each process's mean memory per million writes stays within 10% of that in the
 /// first measured million.
 #[test]
-#[ignore = "takes minutes, and needs a release build"]
+#[ignore = "load: takes minutes"]
 fn memory_is_flat_over_ten_million_commands() {
     const MILLION: u64 = 1_000_000;
     const WARM_UP: u64 = 2;
-    let mut cluster = Cluster::laid_out(3);
-    (1..=3).for_each(|id| cluster.start(id));
-    cluster.leader();
+    let cluster = Cluster::started(3);
     let load = Load::with_values_of(64, &cluster, &[1, 2, 3], 10_000);
     let mean_until = |million: u64| {
-        let (mut sums, mut samples) = ([0; 3], 0);
+        let mut sums = [0; 3];
+        let mut samples = 0;
         wait_long("a million writes", || {
             for (id, sum) in (1..).zip(&mut sums) {
                 *sum += number(&cluster, "memory", id, "used_memory_rss").unwrap();
@@ -219,9 +224,9 @@ fn receiving(cluster: &Cluster, id: u16) -> Option<(u64, u64)> {
     Some((held.parse().ok()?, bytes.parse().ok()?))
 }
 
-/// Returns a cluster of three whose third replica is down and needs a snapshot of `keys` keys.
-fn left_behind(keys: u64, more: &[&str]) -> Cluster {
-    let mut cluster = Cluster::laid_out(3);
+/// Starts a cluster of three, and leaves the third replica down and in need of a snapshot of `keys`
+/// keys.
+fn left_behind(mut cluster: Cluster, keys: u64, more: &[&str]) -> Cluster {
     (1..=3).for_each(|id| cluster.start_with(id, more));
     cluster.leader();
     write(&mut cluster.client(1), 0..1);
@@ -248,8 +253,8 @@ fn left_behind(keys: u64, more: &[&str]) -> Cluster {
 
 /// p27: kills the receiver at `points` random points of a snapshot transfer. It resumes each time,
 /// and all replicas end up equal. Returns the number of kills.
-fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
-    let mut cluster = left_behind(keys, more);
+fn kill_the_receiver(cluster: Cluster, keys: u64, points: u64, more: &[&str]) -> u64 {
+    let mut cluster = left_behind(cluster, keys, more);
     let mut state = keys;
     let mut kills = 0;
     let mut last = 0;
@@ -288,17 +293,19 @@ fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
 #[test]
 #[ignore = "long: repeats a transfer twenty times"]
 fn p27_a_receiver_that_is_killed_at_many_points_ends_equal() {
-    let kills = kill_the_receiver(8 * 1024, 20, &["--snapshot-mib", "2", "--snapshot-rate", "2"]);
+    let mut cluster = Cluster::new(3);
+    cluster.settings.push(("PAXOS_SNAPSHOT_RECEIVE_BYTES_PER_SECOND", "2MiB"));
+    let kills = kill_the_receiver(cluster, 8 * 1024, 20, &["--snapshot-mib", "2"]);
     // On a busy machine the transfer may finish before all kills happen.
     assert!(kills >= 5, "{kills}");
 }
 
 /// `KV_STATE_MIB` overrides the size of the state.
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
+#[ignore = "load: takes 6 GiB of memory and 12 GiB of disk"]
 fn p27_a_receiver_of_a_gib_that_is_killed_at_many_points_ends_equal() {
     let keys = size("KV_STATE_MIB", 1024) * MIB / VALUE_BYTES;
-    assert_eq!(kill_the_receiver(keys, 20, &[]), 20);
+    assert_eq!(kill_the_receiver(Cluster::new(3), keys, 20, &[]), 20);
 }
 
 /// Returns a replica's heartbeat statistics.
@@ -329,9 +336,7 @@ fn heartbeats_of_a_calm_start(cluster: &mut Cluster, id: u16, count: u64) -> [u6
 /// then fetches the later writes at full speed.
 fn come_back(is_loaded: bool, late: Duration) {
     let keys = size("KV_STATE_MIB", 1024) * MIB / VALUE_BYTES;
-    let mut cluster = Cluster::laid_out(3);
-    (1..=3).for_each(|id| cluster.start(id));
-    cluster.leader();
+    let mut cluster = Cluster::started(3);
     fill(&cluster, &[1, 2, 3], keys);
     wait_long("equal slots", || {
         let applied = |id| number(&cluster, "paxos", id, "applied");
@@ -398,13 +403,13 @@ fn come_back(is_loaded: bool, late: Duration) {
 }
 
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
+#[ignore = "load: takes 6 GiB of memory and 12 GiB of disk"]
 fn r36_gib_snapshot_on_an_idle_cluster_does_not_delay_heartbeats() {
     come_back(false, Duration::from_millis(2));
 }
 
 #[test]
-#[ignore = "takes 6 GiB of memory and 12 GiB of disk, and needs a release build"]
+#[ignore = "load: takes 6 GiB of memory and 12 GiB of disk"]
 fn r36_gib_snapshot_at_full_load_causes_no_election() {
     come_back(true, ELECTION_TIMEOUT / 10);
 }

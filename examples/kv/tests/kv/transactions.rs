@@ -46,8 +46,10 @@ fn a_transaction_is_one_log_command_with_the_replies_of_its_commands_run_singly(
         "DBSIZE",
         "PING",
     ];
-    let (server, reference) = (Server::start(), Server::start());
-    let (mut client, mut single) = (server.client(), reference.client());
+    let server = Server::start();
+    let reference = Server::start();
+    let mut client = server.client();
+    let mut single = reference.client();
     let mut rng = Rng::new(7);
     for _ in 0..300 {
         let line = |_| {
@@ -77,7 +79,8 @@ fn large_replies_never_split_a_transaction() {
 
     server.local.groups.lock().unwrap().clear();
     let replies = transact(&mut client, &["INCR n", "GET a", "GET a", "GET a", "INCR n"]);
-    let (large, number) = (Answer::bulk(value), Answer::Integer);
+    let large = Answer::bulk(value);
+    let number = Answer::Integer;
     let expected = vec![number(1), large.clone(), large.clone(), large, number(2)];
     assert!(replies == Answer::Array(expected));
     assert_eq!(server.local.groups.lock().unwrap().len(), 1);

@@ -11,9 +11,8 @@ use tempfile::TempDir;
 use testkit::{PATIENCE, Process, wait_for};
 
 use crate::support::client::{Answer, Client};
-use crate::support::cluster::{Cluster, binary, free_base_port, start_kv};
+use crate::support::cluster::{Cluster, binary, free_base_port, paxosctl_binary, start_kv};
 
-const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 const YES: &str = "--yes-lose-what-only-others-have";
 const NOBODY: u32 = 65534;
 
@@ -31,7 +30,14 @@ impl Host {
     fn new() -> Self {
         let scratch = tempfile::tempdir().unwrap();
         let mut copy = testkit::command("cp");
-        assert!(copy.arg(binary()).arg(PAXOSCTL).arg(scratch.path()).status().unwrap().success());
+        assert!(
+            copy.arg(binary())
+                .arg(paxosctl_binary())
+                .arg(scratch.path())
+                .status()
+                .unwrap()
+                .success()
+        );
         for name in ["", "kv", "paxosctl"] {
             set_mode(&scratch.path().join(name), 0o755);
         }
@@ -63,7 +69,8 @@ impl Host {
 
     fn assert_private_to_service(&self, dir: &Path) {
         for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-            let (path, found) = (entry.path(), entry.metadata().unwrap());
+            let path = entry.path();
+            let found = entry.metadata().unwrap();
             if entry.file_name() != "lost+found" {
                 assert_eq!(
                     (found.uid(), found.mode() & 0o077),
@@ -110,7 +117,8 @@ fn count(number: u8) -> Answer {
 
 #[test]
 fn init_and_join_accept_a_volume_in_a_closed_parent() {
-    let (host, cluster) = (Host::new(), Cluster::started(1));
+    let host = Host::new();
+    let cluster = Cluster::served(1);
     cluster.leader();
     let members = host.command("paxosctl members --json").arg(cluster.home(1)).output().unwrap();
     fs::write(host.path("members.json"), members.stdout).unwrap();
@@ -128,7 +136,8 @@ fn init_and_join_accept_a_volume_in_a_closed_parent() {
 
 #[test]
 fn offline_tools_of_an_administrator_leave_everything_to_the_service() {
-    let (host, port) = (Host::new(), free_base_port());
+    let host = Host::new();
+    let port = free_base_port();
     let as_admin = |line: &str| succeeds(&host.command(line).output().unwrap());
     host.volume("srv");
     as_admin(&format!("kv init srv/c --replicas 1 --base-port {port}"));
@@ -152,16 +161,19 @@ fn offline_tools_of_an_administrator_leave_everything_to_the_service() {
 
 #[test]
 fn recovery_in_a_closed_parent_works_in_place_and_resumes_after_every_step() {
-    let (host, port) = (Host::new(), free_base_port());
+    let host = Host::new();
+    let port = free_base_port();
     host.volume("srv");
     succeeds(&host.as_service(&format!("kv init srv/c --replicas 1 --base-port {port}")));
-    let (home, data) = (host.path("srv/c/1"), host.path("srv/c/1/data"));
+    let home = host.path("srv/c/1");
+    let data = host.path("srv/c/1/data");
     assert_eq!(increment(&home, port), count(1));
     let old = crate::support::cluster::setting(&home, "cluster", 0);
     set_mode(&home, 0o500);
     let recover = format!("paxosctl recover srv/c/1 {YES}");
     succeeds(&host.as_service(&recover));
-    let (kept, partial) = (format!("of-cluster-{old}"), format!("of-cluster-{old}.partial"));
+    let kept = format!("of-cluster-{old}");
+    let partial = format!("of-cluster-{old}.partial");
     let names = ["META", "META.tmp", "wal"];
     let mut steps = names.map(|name| (name.to_owned(), format!("{partial}/{name}"))).to_vec();
     steps.push((partial, kept.clone()));

@@ -53,7 +53,7 @@ impl Cluster {
     pub(crate) fn found(split_bytes: u64) -> Self {
         let listens = [(); HOSTS].map(|()| free_address());
         let (proxy, fronts) =
-            Proxy::start_shared(&listens, Ipv4Addr::LOCALHOST.into(), 0).expect("free UDP ports");
+            Proxy::start(&listens, Ipv4Addr::LOCALHOST.into(), 0).expect("free UDP ports");
         let reserve = |(listen, advertise)| Addresses {
             listen,
             advertise,

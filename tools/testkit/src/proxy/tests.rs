@@ -1,7 +1,7 @@
 //! Tests that the UDP proxy applies its rules exactly.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use crate::proxy::{Proxy, Rule, Tally};
@@ -14,6 +14,7 @@ const SILENCE: Duration = Duration::from_millis(100);
 
 struct Pair {
     proxy: Proxy,
+    fronts: Vec<SocketAddr>,
     sockets: [UdpSocket; 2],
 }
 
@@ -21,12 +22,13 @@ impl Pair {
     fn new() -> Self {
         let sockets = [UdpSocket::bind((HERE, 0)).unwrap(), UdpSocket::bind((HERE, 0)).unwrap()];
         let listens: Vec<_> = sockets.iter().map(|socket| socket.local_addr().unwrap()).collect();
-        Self { proxy: Proxy::start(&listens, &[HERE, HERE], 1).unwrap(), sockets }
+        let (proxy, fronts) = Proxy::start(&listens, HERE, 1).unwrap();
+        Self { proxy, fronts, sockets }
     }
 
     /// Sends a packet from `from` to the other socket, through the proxy.
     fn send(&self, from: usize, packet: &[u8]) {
-        let front = self.proxy.pair(from, 1 - from).front;
+        let front = self.fronts[1 - from];
         self.sockets[from].send_to(packet, front).unwrap();
     }
 
@@ -40,7 +42,7 @@ impl Pair {
     }
 
     /// Returns the next packet and its apparent source, or `None` on timeout.
-    fn receive(&self, at: usize, within: Duration) -> Option<(Vec<u8>, std::net::SocketAddr)> {
+    fn receive(&self, at: usize, within: Duration) -> Option<(Vec<u8>, SocketAddr)> {
         self.sockets[at].set_read_timeout(Some(within)).unwrap();
         let mut buffer = [0; 2048];
         let (length, source) = self.sockets[at].recv_from(&mut buffer).ok()?;
@@ -55,11 +57,11 @@ fn proxy_forwards_packets_and_replies_in_both_directions() {
         pair.send(from, b"question");
         let (packet, source) = pair.receive(to, TIMEOUT).unwrap();
         assert_eq!(packet, b"question");
-        assert_eq!(source, pair.proxy.pair(from, to).back);
+        assert_eq!(source, pair.fronts[from]);
         pair.sockets[to].send_to(b"answer", source).unwrap();
         let (packet, source) = pair.receive(from, TIMEOUT).unwrap();
         assert_eq!(packet, b"answer");
-        assert_eq!(source, pair.proxy.pair(from, to).front);
+        assert_eq!(source, pair.fronts[to]);
     }
 }
 
@@ -130,7 +132,7 @@ fn loss_of_500_permille_drops_about_half() {
 fn proxy_drops_packets_from_unknown_sources() {
     let pair = Pair::new();
     let stranger = UdpSocket::bind((HERE, 0)).unwrap();
-    stranger.send_to(b"stranger", pair.proxy.pair(0, 1).front).unwrap();
+    stranger.send_to(b"stranger", pair.fronts[1]).unwrap();
     pair.send(0, b"known");
     assert_eq!(pair.receive(1, TIMEOUT).unwrap().0, b"known");
     assert_eq!(pair.receive(1, SILENCE), None);

@@ -86,7 +86,8 @@ impl Attacker {
         let key = KeyPair::from_pem(&pem).unwrap();
         let here = "127.0.0.1:0".parse().unwrap();
         let socket = std::net::UdpSocket::bind::<SocketAddr>(here).unwrap();
-        let (config, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
+        let config = EndpointConfig::default();
+        let runtime = Arc::new(TokioRuntime);
         let send_only =
             Endpoint::new_with_abstract_socket(config, None, SendOnlySocket::new(socket), runtime);
         Self {
@@ -247,7 +248,8 @@ impl Attacker {
             second = Some(log);
         }
         while greeted {
-            let (channel, len) = (1 + self.random() % 3, 1_usize << (self.random() % 17));
+            let channel = 1 + self.random() % 3;
+            let len = 1_usize << (self.random() % 17);
             let body = self.noise(len);
             let bytes = [&frame_header(len as u32, channel as u8)[..], &body].concat();
             let stream = match &mut second {
@@ -261,7 +263,8 @@ impl Attacker {
 
     /// Starts handshakes without reading the replies, and opens idle connections.
     async fn halves(&self) {
-        let (mut begun, mut silent) = (VecDeque::new(), VecDeque::new());
+        let mut begun = VecDeque::new();
+        let mut silent = VecDeque::new();
         for target in self.targets.iter().cycle() {
             self.next().await;
             let name = "replica.paxos.internal";

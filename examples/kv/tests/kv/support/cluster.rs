@@ -7,14 +7,27 @@ use std::process::Output;
 use std::sync::OnceLock;
 
 use tempfile::TempDir;
-use testkit::{PATIENCE, Process, built, wait_for};
+use testkit::{PATIENCE, Process, cargo_build, wait_for};
 
+use crate::run::SECRET;
 use crate::support::client::{Answer, Client};
 
 /// Returns the path of the `kv` executable.
 pub(crate) fn binary() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_kv"))
+}
+
+/// Returns the path of `paxosctl`, which belongs to another package.
+pub(crate) fn paxosctl_binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| built(&["kv"]).join("kv"))
+    BINARY.get_or_init(|| {
+        let profile = binary().parent().unwrap();
+        let mut cargo = cargo_build(profile);
+        // With an example, cargo selects the tests' features, and builds no library again.
+        cargo.args(["--bin", "paxosctl", "--example", "kv"]);
+        assert!(cargo.status().unwrap().success());
+        profile.join("paxosctl")
+    })
 }
 
 /// Runs `kv` to completion.
@@ -37,33 +50,56 @@ pub(crate) fn start_kv<A: AsRef<OsStr>>(arguments: &[A]) -> Process {
 pub(crate) struct Cluster {
     scratch: TempDir,
     base_port: u16,
+    /// Whether the replicas use `kv serve` instead of `kv run`.
+    is_laid_out: bool,
+    /// The `PAXOS_*` variables of each later start.
+    pub(crate) settings: Vec<(&'static str, &'static str)>,
     /// Replica i's process is at index i - 1.
     pub(crate) processes: Vec<Option<Process>>,
 }
 
 impl Cluster {
-    /// Creates a cluster without starting it.
+    /// Reserves the ports of a cluster of `kv run`.
+    pub(crate) fn new(replicas: u16) -> Self {
+        Self {
+            scratch: tempfile::tempdir().unwrap(),
+            base_port: free_base_port(),
+            is_laid_out: false,
+            settings: Vec::new(),
+            processes: (0..replicas).map(|_| None).collect(),
+        }
+    }
+
+    /// Starts a cluster of `kv run`, and waits until it is founded.
+    pub(crate) fn started(replicas: u16) -> Self {
+        let mut cluster = Self::new(replicas);
+        cluster.ids().for_each(|id| cluster.start(id));
+        for id in cluster.ids() {
+            assert_eq!(wait_for("a replica", || cluster.info(id, "replica_id")), id.to_string());
+        }
+        cluster.leader();
+        cluster
+    }
+
+    /// Creates a cluster with `kv init`, for the tests of `kv serve` and its files.
     pub(crate) fn laid_out(replicas: u16) -> Self {
-        let scratch = tempfile::tempdir().unwrap();
-        let base_port = free_base_port();
+        let cluster = Self { is_laid_out: true, ..Self::new(replicas) };
         let output = run(&[
             "init",
-            scratch.path().join("c").to_str().unwrap(),
+            cluster.scratch().join("c").to_str().unwrap(),
             "--replicas",
             &replicas.to_string(),
             "--base-port",
-            &base_port.to_string(),
+            &cluster.base_port.to_string(),
         ]);
         assert!(output.status.success(), "{output:?}");
-        Self { scratch, base_port, processes: (0..replicas).map(|_| None).collect() }
+        cluster
     }
 
-    /// Creates a cluster and starts all replicas.
-    pub(crate) fn started(replicas: u16) -> Self {
+    /// Like [`Cluster::laid_out`], and starts all replicas.
+    pub(crate) fn served(replicas: u16) -> Self {
         let mut cluster = Self::laid_out(replicas);
-        for id in 1..=replicas {
-            cluster.start(id);
-        }
+        cluster.ids().for_each(|id| cluster.start(id));
         cluster
     }
 
@@ -91,11 +127,18 @@ impl Cluster {
 
     /// Starts a replica with extra arguments.
     pub(crate) fn start_with(&mut self, id: u16, more: &[&str]) {
-        let home = self.home(id);
-        let more = more.iter().map(OsStr::new);
-        let arguments: Vec<_> =
-            ["serve".as_ref(), home.as_os_str()].into_iter().chain(more).collect();
-        let process = start_kv(&arguments);
+        let mut kv = testkit::command(binary());
+        if self.is_laid_out {
+            kv.arg("serve").arg(self.home(id));
+        } else {
+            let peer = |id| format!("127.0.0.1:{}", self.port(id) + testkit::PEER_PORT_OFFSET);
+            let peers: Vec<_> = self.ids().map(peer).collect();
+            kv.args(["run", "--dir"]).arg(self.home(id)).env("PAXOS_SECRET", SECRET);
+            kv.args(["--listen", &peer(id), "--peers", &peers.join(",")]);
+            kv.args(["--clients", &format!("127.0.0.1:{}", self.port(id))]);
+        }
+
+        let process = Process::spawn(kv.args(more).envs(self.settings.iter().copied()));
         self.processes[usize::from(id) - 1] = Some(process);
     }
 
@@ -126,6 +169,11 @@ impl Cluster {
             return None;
         };
         let text = String::from_utf8(text).unwrap();
+        // A node of `kv run` answers before it has a replica.
+        if text.is_empty() || text.contains("role:waiting") {
+            return None;
+        }
+
         let start = format!("{name}:");
         let line = text.lines().find_map(|line| line.strip_prefix(&start));
         Some(line.unwrap_or_else(|| panic!("no {name} in {text}")).to_owned())

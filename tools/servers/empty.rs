@@ -1,0 +1,3 @@
+//! Cargo requires a target. Only this package's manifest matters.
+
+fn main() {}

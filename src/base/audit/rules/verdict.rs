@@ -122,10 +122,11 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
 
     candidates.sort_by_key(|candidate| {
         let Candidate { id, report, is_lossy, has_lost, is_changed, is_outranked, .. } = *candidate;
-        let weight = (candidate.yields(electorate), Reverse(candidate.support), is_outranked);
+        let weight = (candidate.yields(electorate), Reverse(candidate.support));
         let may_be_lossy = report.provenance != Provenance::Complete;
         let follows = id != electorate.leader;
-        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, follows);
+        let tie_break =
+            (may_be_lossy, is_outranked, !report.was_confirmed, report.restored, follows);
         (is_changed, has_lost, is_lossy, weight, report.is_diverged, tie_break)
     });
     candidates
@@ -211,7 +212,8 @@ fn proven(contenders: &[Candidate<'_>]) -> Option<ReplicaId> {
 /// Returns the states that the reports alone let a verdict keep. Rules H17 and H19.
 fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec<Candidate<'a>> {
     let contenders = contenders(ranked, electorate);
-    let winner = proven(&contenders);
+    // An operator's choice comes before a replay.
+    let winner = proven(&contenders).filter(|_| !ranked.iter().any(|one| one.is_chosen(ranked)));
     let first = ranked.iter().find(|one| match winner {
         Some(winner) => one.id == winner,
         None => one.may_be_kept_first(ranked.len(), electorate.members),

@@ -1,4 +1,4 @@
-//! Leadership transfers and orderly shutdowns log no warning.
+//! Leadership transfers and orderly shutdowns of `kv serve` log no warning.
 
 use std::time::Duration;
 
@@ -17,12 +17,11 @@ fn stop(cluster: &mut Cluster, id: u16) {
 
 /// Returns the warnings that any replica logs during a transfer, a leader's shutdown and a
 /// follower's shutdown.
-fn warnings_of_handovers(transport: &'static str) -> Vec<String> {
-    let mut cluster = Cluster::new(5);
-    cluster.settings.push(("PAXOS_TRANSPORT", transport));
+fn warnings_of_handovers(transport: &str) -> Vec<String> {
+    let mut cluster = Cluster::laid_out(5);
     let ids: Vec<u16> = cluster.ids().collect();
     for id in &ids {
-        cluster.start(*id);
+        cluster.start_with(*id, &["--transport", transport]);
     }
     for id in &ids {
         wait_for("all peers", || (cluster.info(*id, "connected_peers")? == "4").then_some(()));

@@ -70,7 +70,7 @@ pub(crate) fn settled(cluster: &Cluster) -> u64 {
 
 #[test]
 fn paxosctl_shows_status_and_transfers_leadership() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::served(3);
     let place = everybody(&cluster);
     let shown = wait_for("a table of three", || {
         let shown = text(&done("status", &place, &[]));

@@ -171,9 +171,9 @@ fn meeting_steps(bounds: Bounds, rules: &mut Rules, world: &World, steps: &mut S
         for meeting in &*rules.meetings(world, up) {
             let step = |stopping| Step::Meet { up, old_peers: meeting.old_peers, stopping };
             let verdicts = meeting.verdicts.iter();
-            let stops =
+            let final_verdicts =
                 verdicts.filter(|(.., verdict)| matches!(verdict, Verdict::Obey | Verdict::Yield));
-            let stopping: Set = stops.map(|(at, ..)| *at).collect();
+            let stopping: Set = final_verdicts.map(|(at, ..)| *at).collect();
             if let Err(promise) = promises::check_meeting(world, up, meeting) {
                 steps.push((step(stopping), Err(promise)));
                 continue;

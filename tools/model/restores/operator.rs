@@ -126,7 +126,7 @@ impl Operator {
         for at in world.in_stage(Stage::Unstarted).iter() {
             match rules.inquire(world, at, Set::ALL) {
                 (next, Decision::Wait(remedy)) if next == *world => {
-                    complaints.push((at, remedy, Set::NONE))
+                    complaints.push((at, remedy, Set::NONE));
                 }
                 (next, _) => return Progress::Next(next),
             }

@@ -82,7 +82,7 @@ impl FromIterator<usize> for Set {
 
 impl fmt::Debug for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", Vec::from_iter(self.iter()))
+        f.debug_list().entries(self.iter()).finish()
     }
 }
 

@@ -60,7 +60,7 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
     };
     let nodes = cluster.start_with(open).await.unwrap();
     let hosts: Vec<_> = nodes.iter().map(Service::host).collect();
-    create(hosts[0], [1], "tally").await;
+    create(&hosts[0], [1], "tally").await;
     let voters = hosts[0].placement(group).unwrap().voters;
     let [survivor, lost] =
         [0, 1].map(|voter| hosts.iter().position(|host| host.id() == Some(voters[voter])).unwrap());
@@ -85,7 +85,7 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
 
     let node = cluster.open_with(survivor, open).await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    let report = recover_group(node.host(), group).await.unwrap();
+    let report = recover_group(&node.host(), group).await.unwrap();
     report.error.map_or(Ok(()), Err)?;
 
     let tally = node.host().group::<Tables<Tally>>(group).await.unwrap();

@@ -87,7 +87,7 @@ impl Group for Driver {
         self.is_replacing_state()
     }
 
-    fn awaits_repair(&self) -> bool {
+    fn is_repairing(&self) -> bool {
         self.repair.is_fetching()
     }
 

@@ -87,7 +87,7 @@ impl Group for View {
         false
     }
 
-    fn awaits_repair(&self) -> bool {
+    fn is_repairing(&self) -> bool {
         false
     }
 

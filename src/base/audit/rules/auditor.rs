@@ -391,7 +391,7 @@ impl Auditor {
         };
 
         match self.step {
-            Step::Scheduled(depth, at) if at <= now && !group.awaits_repair() => {
+            Step::Scheduled(depth, at) if at <= now && !group.is_repairing() => {
                 let mut asked: BTreeMap<_, _> = group.audited_peers().collect();
                 // A peer that missed the last check would be awaited for as long as a replay.
                 asked.retain(|id, _| depth != Depth::Replay || self.asked.contains_key(id));

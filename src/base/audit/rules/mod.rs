@@ -92,7 +92,7 @@ pub(crate) trait Group {
     /// Returns whether a peer's copy is being written over the state.
     fn is_being_replaced(&self) -> bool;
     /// Returns whether the apply task waits for the snapshot of a repair.
-    fn awaits_repair(&self) -> bool;
+    fn is_repairing(&self) -> bool;
     fn timeouts(&self) -> Timeouts;
 
     fn members(&self) -> impl Iterator<Item = ReplicaId> {
@@ -228,7 +228,7 @@ impl Audit {
 
     /// Handles a peer's copy of `slot`, which may have skipped a check that the leader waits for.
     pub(crate) fn on_copied(&mut self, group: &impl Group, slot: Slot) {
-        if self.standing.is_diverged() && !group.awaits_repair() {
+        if self.standing.is_diverged() && !group.is_repairing() {
             self.request_check(group, slot);
         }
     }

@@ -237,7 +237,7 @@ impl Standing {
     }
 
     /// Returns the slot of the record that the replay has yet to reach.
-    pub(crate) fn awaited_record(&self) -> Option<Slot> {
+    pub(crate) fn pending_record(&self) -> Option<Slot> {
         if let Replay::Pending(head) = self.replay { Some(head.slot) } else { None }
     }
 
@@ -484,7 +484,7 @@ impl Standing {
 
     /// Notes that the state now comes from a peer's snapshot of `slot`.
     pub(crate) fn on_restored(&mut self, slot: Slot) {
-        if self.awaited_record().is_none_or(|recorded| recorded <= slot) {
+        if self.pending_record().is_none_or(|recorded| recorded <= slot) {
             self.replay = Replay::Unchecked;
         }
         self.restored = slot;

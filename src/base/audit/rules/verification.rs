@@ -89,7 +89,7 @@ impl Audit {
             self.outputs.extend(wait.ask_at.take().map(|_| Output::ResumeRequests));
         } else if wait.ask_at.is_none_or(|at| at <= now) {
             wait.ask_at = Some(now.after(group.timeouts().heartbeat));
-            if may_be_compared(group) && !group.is_being_replaced() && !group.awaits_repair() {
+            if may_be_compared(group) && !group.is_being_replaced() && !group.is_repairing() {
                 self.request_check(group, group.applied());
             }
         }

@@ -49,7 +49,7 @@ impl Driver {
         if let Some(on_disk) = &mut self.snapshots.on_disk {
             on_disk.is_survivor = true;
             let audit = self.shared.audit.get().filter(|_| self.snapshots.unrestorable.is_empty());
-            recorded = audit.and_then(|audit| audit.standing(Standing::awaited_record));
+            recorded = audit.and_then(|audit| audit.standing(Standing::pending_record));
         }
         self.replica.commit_applied(recorded.unwrap_or(self.snapshots.self_applied), now);
     }

@@ -145,7 +145,7 @@ fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
         has_problem(&site.nodes[2], "behind").await;
         has_problem(&site.nodes[2], "groups_unavailable").await;
 
-        let report = recover_group(site.nodes[0].host(), CREATED).await.unwrap();
+        let report = recover_group(&site.nodes[0].host(), CREATED).await.unwrap();
         assert_eq!((report.survivor, report.error), (site.nodes[2].id(), None));
         site.check().await;
     });
@@ -159,7 +159,7 @@ fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
         let bad_sector = site.dir(2, CREATED).await.join(BAD_SECTOR);
         fs::write(&bad_sector, "").unwrap();
 
-        assert_eq!(recover_group(site.nodes[0].host(), CREATED).await, None);
+        assert_eq!(recover_group(&site.nodes[0].host(), CREATED).await, None);
         fs::remove_file(bad_sector).unwrap();
         assert_eq!(read(&site.nodes[0], CREATED).await.0, 142);
     });
@@ -188,7 +188,7 @@ fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
         let mut site = Site::new(&[MAIN]).await;
         site.cluster.stop(2).await;
         site.nodes.pop();
-        create(site.nodes[0].host(), [CREATED.number()], "sum").await;
+        create(&site.nodes[0].host(), [CREATED.number()], "sum").await;
         add(&site.nodes[0], CREATED, 1).await;
         site.trim(CREATED).await;
         for dir in [site.dir(0, CREATED).await, site.dir(1, CREATED).await] {
@@ -197,7 +197,7 @@ fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
         let empty = site.cluster.open_with(2, open).await.unwrap();
         has_problem(&empty, "behind").await;
 
-        let report = recover_group(site.nodes[0].host(), CREATED).await.unwrap();
+        let report = recover_group(&site.nodes[0].host(), CREATED).await.unwrap();
         assert!(report.error.unwrap().contains("--allow-empty"));
     });
 }

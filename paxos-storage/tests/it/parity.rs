@@ -188,7 +188,8 @@ fn scrub_restores_the_last_trailer_of_a_cut_a_sealed_and_an_open_segment() {
         for offset in (descriptor - 2 * BLOCK_LEN..=descriptor).step_by(SECTOR_LEN) {
             fs.overwrite(&path, offset, &image(7, BLOCK_LEN.min(end - offset)));
             assert_restored(&format!("noise at {offset}"));
-            fs.wear_out(&path, offset);
+            // The simulated disk heals only whole sectors, and a cut file ends within one.
+            fs.wear_out(&path, offset.min(intact.len() - SECTOR_LEN));
             assert_restored(&format!("a read error at {offset}"));
         }
 

@@ -65,6 +65,10 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
     let [survivor, lost] =
         [0, 1].map(|voter| hosts.iter().position(|host| host.id() == Some(voters[voter])).unwrap());
 
+    // The third host would notice that the survivor's log goes back.
+    let third = 3 - survivor - lost;
+    cluster.stop(third).await;
+
     // The log records a commit only with the next write or heartbeat.
     let tally = hosts[survivor].group::<Tables<Tally>>(group).await.unwrap();
     let home = cluster.dir(survivor).join("replica");
@@ -76,6 +80,8 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
             copy_files(&home, &scratch.path().join("copy"));
         }
     }
+    let replica = hosts[survivor].node::<Tables<Tally>>(group).await.unwrap();
+    let written = replica.status().replica.committed;
     cluster.stop(survivor).await;
     cluster.stop(lost).await;
     for part in ["data", "state"] {
@@ -83,9 +89,11 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
         copy_files(&scratch.path().join("copy").join(part), &home.join(part));
     }
 
+    let _third = cluster.open_with(third, open).await.unwrap();
     let node = cluster.open_with(survivor, open).await.unwrap();
     sleep(Duration::from_secs(10)).await;
     let report = recover_group(&node.host(), group).await.unwrap();
+    assert!(report.committed < written, "{report:?}");
     report.error.map_or(Ok(()), Err)?;
 
     let tally = node.host().group::<Tables<Tally>>(group).await.unwrap();

@@ -143,7 +143,7 @@ fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
         let site = damage_beside_laggard(&[CREATED], true).await;
         has_problem(&site.nodes[2], "behind").await;
-        has_problem(&site.nodes[2], "groups_unavailable").await;
+        has_problem(&site.nodes[2], "replicas_blocked").await;
 
         let report = recover_group(&site.nodes[0].host(), CREATED).await.unwrap();
         assert_eq!((report.survivor, report.error), (site.nodes[2].id(), None));

@@ -99,8 +99,8 @@ impl<F: FileSystem> Log<F> {
 
         let path = self.dir.join(segment_name(cursor.sequence));
         if let Some(step) = self.verify(&path, cursor) {
-            let Some(patch) = self.trailer_patch(&path, cursor) else { return Ok(step) };
-            patch.write(&self.fs).inspect_err(|_| self.healthy = false)?;
+            let Some(trailer) = self.trailer_patch(&path, cursor) else { return Ok(step) };
+            trailer.write(&self.fs).inspect_err(|_| self.healthy = false)?;
             return Ok(Step { damage: Some((path, Outcome::Repaired)), ..step });
         }
 

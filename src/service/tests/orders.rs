@@ -263,7 +263,7 @@ fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() 
         // Neither a joiner nor an outage of the old cluster is the operator's choice.
         let _joiner = start(site.listing(3, &[0])).await;
         stop(&returned[1..]).await;
-        tokio::time::sleep(RIVAL_MEMORY * 3).await;
+        sleep(RIVAL_MEMORY * 3).await;
         seed.read(|words| words.0.len()).await.unwrap_err();
 
         follow_advice(&seed).await;

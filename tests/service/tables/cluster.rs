@@ -28,7 +28,8 @@ use crate::support::simulation::{Scratch, simulate};
 pub(super) const COUNTS: Table<String, Count> = Table::new("counts");
 /// Its keys are stored as text.
 pub(super) const PRICES: Table<Decimal, ()> = Table::new("prices");
-const OFFERS: Table<(Amount, (i128, u128), Option<Amount>), ()> = Table::new("offers");
+type OfferKey = (Amount, (i128, u128), Option<Amount>);
+const OFFERS: Table<OfferKey, ()> = Table::new("offers");
 const LOGINS: Table<Option<Login>, Option<Login>> = Table::new("logins");
 
 #[derive(Deserialize, Serialize)]

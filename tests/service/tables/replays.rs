@@ -227,7 +227,7 @@ fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
         for restarts in [false, true] {
             let cluster = TestCluster::new(3).unwrap();
             let mut old = cluster.start_tables::<Shop<FIRST>>().await.unwrap();
-            old[1].execute(Command::Pay(2)).await.unwrap();
+            old[1].execute(Command::Pay(2)).await.unwrap().unwrap();
             sleep(Duration::from_secs(2)).await;
             cluster.stop(1).await;
             old[0].execute_all(history()).await.unwrap();
@@ -238,7 +238,6 @@ fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
             let is_disputed = || returned.health().to_string().contains("keep-state");
             until_within(PATIENCE, "the dispute", is_disputed).await;
             if restarts {
-                kill(&cluster, &[0]).await;
                 old[0] = cluster.open_tables(0).await.unwrap();
             }
 

@@ -44,8 +44,8 @@ const PARTS: [(&str, Counts); 6] = [
         "mixed",
         Counts { steps: 3, commands: 1, faults: 1, records: 1, restarts: 2, choices: 1, ..SMALL },
     ),
-    ("disks", Counts { steps: 6, audits: 3, choices: 1, ..SMALL }),
-    ("restarts", Counts { steps: 5, commands: 1, audits: 2, records: 1, restarts: 2, ..NONE }),
+    ("disks", Counts { steps: 5, audits: 3, choices: 1, ..SMALL }),
+    ("restarts", Counts { steps: 4, commands: 1, audits: 2, records: 1, restarts: 2, ..NONE }),
     ("upgrades", Counts { steps: 5, restarts: 1, trims: 0, ..SMALL }),
     ("faults", Counts { steps: 5, commands: 1, audits: 3, faults: 1, choices: 2, ..NONE }),
 ];

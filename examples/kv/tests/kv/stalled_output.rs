@@ -91,8 +91,8 @@ fn a_full_queue_drops_its_oldest_lines_and_says_how_many() {
     for line in lines.filter(|line| !line.is_empty()) {
         if let Some(count) = line.strip_prefix("dropped ") {
             let count: u64 = count.parse().unwrap();
-            next = next + count;
-            dropped = dropped + count;
+            next += count;
+            dropped += count;
             continue;
         }
         assert_eq!(line.parse(), Ok(next));

@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn unfinished_restore_leaves_with_a_directory_that_is_moved_away_at_once() {
+    fn restore_may_be_interrupted_by_another_restore() {
         assert_passes_on_disk(232_000_261);
     }
 

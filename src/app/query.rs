@@ -2,10 +2,12 @@
 //!
 //! # Invariants
 //!
-//! - A node answers a query in this form only if it reads it whole, and as the named type.
+//! - A node answers a query in this form only if it reads it whole, and as the named type or
+//!   variant. Two structs can have the same fields and answer type, so only the name tells them apart.
 //! - A revised query is shorter, so revisions end.
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
+use serde::de::{self, DeserializeOwned, Visitor};
 
 use crate::runtime::compat;
 use crate::types::codec::cbor::item::Item;
@@ -21,6 +23,31 @@ const NAME_IS_UNREAD: &str = "bytes follow the end of the value";
 fn names_of(query: &impl Serialize) -> Vec<&'static str> {
     let types = Named::of(query).unwrap_or_default().types.into_iter();
     types.map_while(|(offset, name)| (offset == 0).then_some(name)).collect()
+}
+
+/// Returns whether `Q` is an enum with `tag`. It serializes as a struct, but names its variant.
+fn is_tagged_enum<Q: DeserializeOwned>() -> bool {
+    // Serde tells this only in the description of the derived visitor.
+    let kinds = ["internally tagged enum ", "adjacently tagged enum "];
+    Q::deserialize(Describer)
+        .is_err_and(|expected| kinds.iter().any(|kind| expected.to_string().starts_with(kind)))
+}
+
+/// Fails with the description of what a type expects.
+struct Describer;
+
+impl<'de> de::Deserializer<'de> for Describer {
+    type Error = de::value::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
+        let expected: &dyn de::Expected = &visitor;
+        Err(de::Error::custom(expected))
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
+        unit unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
 }
 
 pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<Vec<u8>, CodecError> {
@@ -41,10 +68,12 @@ pub(super) fn decode<Q: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Q,
     if let Some(sent) = cbor::decode::<Option<String>>(name, DEFAULT_NESTING_MAX)?
         && let names = names_of(&query)
         && let Some(served) = names.first().filter(|_| !names.contains(&sent.as_str()))
+        && !is_tagged_enum::<Q>()
     {
         return Err(CodecError(format!(
-            "it is a `{sent:.100}`, but the node serves `{served}`; make both variants of one enum, \
-             or keep a renamed type's old name with `#[serde(rename)]`"
+            "it is a `{sent:.100}`, but the node serves `{served}`; if they are the same query, put \
+             `#[serde(rename = \"{served}\")]` on the client's type, and otherwise make both \
+             variants of one enum"
         )));
     }
 
@@ -67,4 +96,135 @@ pub(super) fn revise<Q: Serialize + DeserializeOwned>(
         [&compat::strip(inspect::schema::<Q>(), value, objection).ok()?[..], name].concat()
     };
     (revised.len() < bytes.len()).then_some(revised)
+}
+
+#[cfg(test)]
+mod tests {
+    use core::cell::RefCell;
+    use core::future::ready;
+
+    use futures::FutureExt as _;
+    use serde::Deserialize;
+
+    use super::super::read::{Answer, Query, Read, query_through};
+    use super::*;
+
+    /// How release 0.1.5 encodes any struct whose only field `n` is 3.
+    const UNNAMED: &[u8] = b"\xa1\x61n\x03";
+    const NAMED: &[u8] = b"\xa1\x61n\x03\x64Plus";
+
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    struct Plus {
+        n: u64,
+    }
+
+    impl Query<u64> for Plus {
+        type Answer = u64;
+
+        fn answer(self, state: &u64) -> u64 {
+            state + self.n
+        }
+    }
+
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    struct Add {
+        n: u64,
+    }
+
+    fn receive<Q: Serialize + DeserializeOwned>(
+        sent: &(impl Serialize + DeserializeOwned),
+    ) -> Result<Q, String> {
+        decode(&encode(sent).expect("the query is valid")).map_err(|error| error.0)
+    }
+
+    /// Returns the client's result for `Plus { n: 3 }`, and all that it has sent to `node`.
+    fn ask(node: impl Fn(&[u8]) -> Result<Vec<u8>, CodecError>) -> (Option<u64>, Vec<Vec<u8>>) {
+        let requests = RefCell::new(Vec::new());
+        let send = |read: Read<u64>| {
+            let frame = postcard::to_stdvec(&read).expect("the read is remote");
+            let bytes: &[u8] = postcard::from_bytes(&frame).expect("it is a byte string");
+            requests.borrow_mut().push(bytes.to_vec());
+            assert!(requests.borrow().len() < 10, "the client keeps asking");
+            ready(Ok(Answer::new(node(bytes))))
+        };
+        let outcome = query_through(send, Plus { n: 3 }).now_or_never().expect("nothing waits");
+        (outcome.ok(), requests.take())
+    }
+
+    /// The words of release 0.1.5.
+    fn refusal_of_the_name() -> CodecError {
+        let text = "this node's release cannot read the query: cannot decode `app::Plus`: 5 bytes \
+                    follow the end of the value";
+        CodecError(text.to_owned())
+    }
+
+    #[test]
+    fn client_repeats_a_query_without_its_name_for_a_node_of_0_1_5() {
+        let (answer, requests) = ask(|bytes| {
+            let query = cbor::decode::<Plus>(bytes, DEFAULT_NESTING_MAX);
+            cbor::encode(&query.ok().ok_or_else(refusal_of_the_name)?.answer(&4))
+        });
+        assert_eq!(answer, Some(7));
+        assert_eq!(requests, [NAMED, UNNAMED]);
+    }
+
+    #[test]
+    fn client_gives_up_if_the_query_without_its_name_is_refused_too() {
+        let (answer, requests) = ask(|_| Err(refusal_of_the_name()));
+        assert_eq!(answer, None);
+        assert_eq!(requests, [NAMED, UNNAMED]);
+    }
+
+    #[test]
+    fn client_keeps_the_name_for_a_node_that_serves_another_struct() {
+        let (answer, requests) = ask(|bytes| cbor::encode(&decode::<Add>(bytes)?.n));
+        assert_eq!(answer, None);
+        assert_eq!(requests, [NAMED]);
+    }
+
+    #[test]
+    fn client_of_0_1_5_is_served_under_any_name() {
+        assert_eq!(decode(UNNAMED).ok(), Some(Plus { n: 3 }));
+        assert_eq!(decode(UNNAMED).ok(), Some(Add { n: 3 }));
+    }
+
+    #[test]
+    fn refusal_of_a_renamed_struct_names_the_line_that_ends_it() {
+        #[derive(Deserialize, Serialize)]
+        #[serde(rename = "Plus")]
+        struct Corrected {
+            n: u64,
+        }
+
+        let refusal = receive::<Plus>(&Add { n: 3 }).expect_err("the names differ");
+        assert!(refusal.contains(r#"#[serde(rename = "Plus")]"#), "{refusal}");
+        assert_eq!(receive(&Corrected { n: 3 }), Ok(Plus { n: 3 }));
+    }
+
+    #[test]
+    fn enum_is_identified_by_its_variant_unless_it_is_untagged() {
+        macro_rules! served_variants {
+            ($($form:tt)*) => {{
+                #[derive(Deserialize, Serialize)]
+                #[serde($($form)*)]
+                enum Sent {
+                    Plus { n: u64 },
+                    Times { n: u64 },
+                }
+
+                #[derive(Deserialize, Serialize)]
+                #[serde($($form)*)]
+                enum Served {
+                    Plus { n: u64 },
+                }
+
+                let queries = [Sent::Plus { n: 3 }, Sent::Times { n: 3 }];
+                queries.map(|query| receive::<Served>(&query).is_ok())
+            }};
+        }
+
+        assert_eq!(served_variants!(tag = "kind"), [true, false]);
+        assert_eq!(served_variants!(tag = "kind", content = "of"), [true, false]);
+        assert_eq!(served_variants!(untagged), [false, false]);
+    }
 }

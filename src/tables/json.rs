@@ -95,10 +95,63 @@ impl RowWriter {
             None => write!(out, "\n{}: [", Json::from(name.as_str()))?,
         }
 
-        let key = match self.schema.as_ref().and_then(|schema| schema.named(name)) {
-            Some(table) => table.key_as_json(key)?,
-            None => key::describe(encoded),
-        };
-        write!(out, "\n{{\"key\": {key}, \"value\": {}}}", json::render(&row.value, true))
+        write!(out, "\n{{\"key\": ")?;
+        if let Some(table) = self.schema.as_ref().and_then(|schema| schema.named(name)) {
+            write!(out, "{}", table.key_as_json(key)?)?;
+        } else {
+            write!(out, "{}", key::describe(encoded))?;
+            // A key of another type can have the same bytes, so this does not replace it.
+            if let Some(amounts) = key::describe_as_amounts(encoded) {
+                write!(out, ", \"as_amounts\": {amounts}")?;
+            }
+        }
+        write!(out, ", \"value\": {}}}", json::render(&row.value, true))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Serialize;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the row with this key, as a dump without types shows it.
+    fn dumped(typed: &impl Serialize) -> Json {
+        let prefix = prefix_of("offers");
+        let mut bytes = prefix.to_vec();
+        key::append(typed, &mut bytes).expect("the key is valid");
+
+        let names = Some(BTreeMap::from([(prefix, "offers".to_owned())]));
+        let mut writer = RowWriter { names, ..RowWriter::default() };
+        let row = Row { value: Bytes::from_static(b"\x01"), hash: 0 };
+        let mut out = b"{".to_vec();
+        writer.write_row(&bytes, &row, &mut out).expect("the table is known");
+        writer.finish(&mut out).expect("the row is complete");
+        serde_json::from_slice::<Json>(&out).expect("it is JSON")["offers"][0].take()
+    }
+
+    #[test]
+    fn dump_without_types_shows_amounts_as_decimals_beside_the_key() {
+        let amount = |text: &str| text.parse::<key::Amount>().expect("it is a number");
+        for text in ["9.5", "-9.25", "-0.01", "0.000000000000000001"] {
+            assert_eq!(dumped(&amount(text))["as_amounts"], text);
+        }
+
+        let nested = (7, amount("1.5"), Some(amount("2.5")), vec![amount("-3.5")]);
+        assert_eq!(dumped(&nested)["as_amounts"], json!([7, "1.5", "2.5", ["-3.5"]]));
+    }
+
+    #[test]
+    fn dump_without_types_keeps_other_keys() {
+        let half = 5 * 10_u128.pow(37);
+        assert_eq!(dumped(&(9, half))["key"], json!([9, half.to_string()]));
+        assert_eq!(dumped(&(9, 0)), json!({"key": [9, 0], "value": 1}));
+
+        for second in [10_u128.pow(19), half + 1, 2 * half] {
+            assert_eq!(dumped(&(9, second)).get("as_amounts"), None, "{second}");
+        }
+        assert_eq!(dumped(&("9", half)).get("as_amounts"), None);
+        assert_eq!(dumped(&(9, half.to_string())).get("as_amounts"), None);
     }
 }

@@ -4,6 +4,7 @@ use core::fmt;
 use core::str::FromStr;
 use std::io;
 
+use ciborium::Value;
 use serde::{Deserialize, Serialize};
 
 use crate::types::codec::cbor::named::Named;
@@ -13,6 +14,8 @@ const SERDE_NAME: &str = "PaxosAmount";
 /// The digits after the decimal point.
 const DIGITS: u32 = 38;
 const ONE: u128 = 10_u128.pow(DIGITS);
+/// Divides the rest of each amount with up to 28 decimals, but hardly any random id.
+const ROUND_REST: u128 = 10_u128.pow(DIGITS - 28);
 
 /// An exact decimal number whose rows are stored in numeric order. 1.5 and 1.50 are the same key.
 ///
@@ -92,6 +95,29 @@ pub(crate) fn with_amounts_as_text(key: &Named) -> io::Result<Vec<u8>> {
     }
     shown.extend_from_slice(rest);
     Ok(shown)
+}
+
+/// Returns the elements of a key without its type, with each likely amount as its decimal text.
+pub(super) fn with_likely_amounts_as_text(mut elements: &[Value]) -> Vec<Value> {
+    let mut shown = Vec::new();
+    while let Some(element) = elements.split_off_first() {
+        if let Some(amount) = elements.first().and_then(|rest| likely_amount(element, rest)) {
+            shown.push(Value::Text(amount.to_string()));
+            elements = &elements[1..];
+        } else if let Some(sequence) = element.as_array() {
+            shown.push(Value::Array(with_likely_amounts_as_text(sequence)));
+        } else {
+            shown.push(element.clone());
+        }
+    }
+    shown
+}
+
+/// An amount has the bytes of any two integers. Only a long, round rest suggests one.
+fn likely_amount(floor: &Value, rest: &Value) -> Option<Amount> {
+    let rest: u128 = rest.deserialized().ok()?;
+    let is_likely = (1 << u64::BITS..ONE).contains(&rest) && rest.is_multiple_of(ROUND_REST);
+    is_likely.then_some(Amount(floor.deserialized().ok()?, rest))
 }
 
 /// A text is not an [`Amount`].

@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 pub(super) use self::amount::with_amounts_as_text;
 pub use self::amount::{Amount, ParseAmountError};
 pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
-pub(super) use self::reader::{decode, decode_start, describe};
+pub(super) use self::reader::{decode, decode_start, describe, describe_as_amounts};
 pub use self::timestamp::Timestamp;
 pub(super) use self::writer::append;
 

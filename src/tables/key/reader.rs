@@ -5,6 +5,7 @@ use serde::de::{
     self, Deserialize as _, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor,
 };
 
+use super::amount::with_likely_amounts_as_text;
 use super::{
     BYTES, END, Error, FALSE, FLOAT, MINUS_ONE, NULL, SEQUENCE, SIGN, SOME, TEXT, TRUE, VARIANT,
     ZERO,
@@ -32,11 +33,21 @@ pub(crate) fn decode_start<K: DeserializeOwned>(bytes: &[u8]) -> Result<K, Error
 /// Shows a key without its type. The bytes do not tell where a tuple, a struct or a variant ends, so
 /// their elements form one list, in which a variant is its position.
 pub(crate) fn describe(bytes: &[u8]) -> serde_json::Value {
-    let mut reader = Reader(bytes);
-    match reader.untyped_elements(NESTING_MAX) {
-        Ok(mut elements) if elements.len() == 1 => json::of_value(&elements.remove(0)),
-        Ok(elements) => json::of_value(&Value::Array(elements)),
-        Err(_) => json::of_bytes(bytes),
+    let elements = Reader(bytes).untyped_elements(NESTING_MAX);
+    elements.map_or_else(|_| json::of_bytes(bytes), |elements| as_json(&elements))
+}
+
+/// Like [`describe`], with decimals for what looks like amounts. Returns `None` if nothing does.
+pub(crate) fn describe_as_amounts(bytes: &[u8]) -> Option<serde_json::Value> {
+    let elements = Reader(bytes).untyped_elements(NESTING_MAX).ok()?;
+    let shown = as_json(&with_likely_amounts_as_text(&elements));
+    (shown != as_json(&elements)).then_some(shown)
+}
+
+fn as_json(elements: &[Value]) -> serde_json::Value {
+    match elements {
+        [element] => json::of_value(element),
+        _ => elements.iter().map(json::of_value).collect(),
     }
 }
 

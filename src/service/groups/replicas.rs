@@ -12,6 +12,7 @@
 //! - A group has one task at a time, so a replica is retired before its successor is created.
 
 use core::ops::Deref;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -158,6 +159,16 @@ impl Groups {
     pub(crate) fn name_application(&self, node: &Shared) {
         if let Some(application) = &self.settings.application {
             node.application.get_or_init(|| application.clone());
+        }
+    }
+
+    /// Makes a replica that has just started refuse requests if group 0 does.
+    fn inherit_suspension(&self, node: &Shared) {
+        let is_suspended = || self.hosts.is_suspended.load(Ordering::SeqCst);
+        if is_suspended() {
+            node.is_suspended.store(true, Ordering::SeqCst);
+            // The refusal may have ended just before that store.
+            node.is_suspended.fetch_and(is_suspended(), Ordering::SeqCst);
         }
     }
 
@@ -411,6 +422,7 @@ impl Groups {
         let shared = node.as_ref().ok().map(|node| node.shared());
         if let Some(shared) = &shared {
             self.name_application(shared);
+            self.inherit_suspension(shared);
         }
         replica.node.send_replace(Some(node));
 

@@ -426,6 +426,7 @@ impl Runner {
         }
 
         let groups = state.groups.get_or_init(|| groups);
+        rivals::enforce_contest(&self.parts.disputes, format.cluster).await;
         let switch = &groups.host.resources().switch;
         self.tasks.spawn(Arc::clone(groups).run());
         self.tasks.spawn(Arc::clone(groups).keep_disk_intact(scrubber));

@@ -51,6 +51,17 @@ impl Advice {
         format!("if both clusters are wanted, give each its own peers or `cluster_name`. {choice}")
     }
 
+    /// Explains how to end the lasting refusal of a cluster that was recovered from `old`.
+    pub(crate) fn choose_after_recovery(&self, old: ClusterId) -> String {
+        format!(
+            "the other cluster kept serving after this one was recovered, and may have newer \
+             writes even if it is stopped now. To keep only the other, move this cluster's \
+             directories away, and start its nodes empty. A drill needs a new copy and peers of \
+             its own. To keep only this one, and give up the writes that it lacks, run {}",
+            self.supersede(&[old])
+        )
+    }
+
     /// Explains why a restored or recovered node has not started.
     pub(crate) fn explain(&self, wait: &Wait) -> String {
         const JOIN: &str = "move this node's directory away, with any writes that only it has, and \

@@ -31,8 +31,10 @@ pub(crate) fn add(
 
         let sightings = lineage.seen.iter().filter(|sighting| sighting.cluster == cluster);
         let members = rival.and_then(Description::view).into_iter().flat_map(View::addresses);
-        let addresses: Vec<_> =
+        let mut addresses: Vec<_> =
             sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
+        let contest = lineage.order_for(cluster).and_then(Order::open_contest);
+        addresses.extend(contest.map(|contest| contest.address.clone()));
         let ends_wait = is_unstarted && lineage.order_for(cluster).is_some();
         if addresses.is_empty() && !ends_wait {
             unknown.push(cluster);

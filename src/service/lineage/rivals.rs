@@ -19,7 +19,7 @@ use crate::service::lineage::verdict::{Verdict, judge};
 use crate::service::lineage::{Disputes, tokens};
 use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Round, Standing, answers};
-use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::protocol::profile::Rival;
 use crate::service::state::State;
 
@@ -114,6 +114,12 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
     if verdict == Verdict::Continue && outlasts_order(disputes, &own, node) {
         verdict = Verdict::Refuse;
     }
+    if let Some(order) = order_after_meeting(&own, node, address, verdict)
+        && let Err(error) = discovery.lineage.update(move |lineage| lineage.add(order)).await
+    {
+        tracing::error!(%error, "cannot record whether cluster {cluster} still serves");
+    }
+
     match verdict {
         Verdict::Obey => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: true }),
         Verdict::Yield => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: false }),
@@ -139,6 +145,30 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
             ));
         }
     }
+}
+
+/// Returns the new record of a recovery, if `node` shows that the old cluster leads or is stopping.
+///
+/// A restore records nothing, because stopping or emptying the old nodes must complete it.
+fn order_after_meeting(
+    own: &Description,
+    node: &Description,
+    address: &str,
+    verdict: Verdict,
+) -> Option<Order> {
+    let cluster = own.cluster()?;
+    let theirs = node.view()?;
+    let order = own.order_for(theirs.cluster)?;
+    if order.is_restore() || order.is_explicit || node.order_for(cluster).is_some() {
+        return None;
+    }
+    if node.lineage().is_some_and(|lineage| lineage.superseded_by == Some(cluster)) {
+        return Some(order.obeyed_by(theirs.replica));
+    }
+
+    let begins = verdict == Verdict::Refuse && theirs.is_leader() && order.open_contest().is_none();
+    let voters = theirs.membership.voters().iter().map(|voter| voter.id);
+    begins.then(|| order.contested(address.to_owned(), voters.collect()))
 }
 
 /// Returns whether earlier meetings show that the order of `own` does not stop the cluster of `node`.
@@ -167,17 +197,27 @@ fn cause(own: ClusterId, rival: &Rival) -> String {
 
 fn remedy(disputes: &Disputes, own: ClusterId, other: ClusterId) -> String {
     let is_named = disputes.rival(other).is_some_and(|node| node.order_for(own).is_some());
-    let is_ordered = disputes.state.discovery.lineage.borrow().supersedes(other);
-    disputes.advice.choose(own, other, is_ordered, is_named)
+    let lineage = disputes.state.discovery.lineage.borrow();
+    if !is_named && lineage.order_for(other).and_then(Order::open_contest).is_some() {
+        return disputes.advice.choose_after_recovery(other);
+    }
+    disputes.advice.choose(own, other, lineage.supersedes(other), is_named)
 }
 
 /// Makes every local replica refuse requests for as long as another cluster contests this one.
 pub(crate) async fn enforce_contest(disputes: &Disputes, own: ClusterId) {
     let state = &disputes.state;
+    let recorded = state.discovery.lineage.borrow().orders.iter().find_map(|order| {
+        Some(Rival { cluster: order.cluster, address: order.open_contest()?.address.clone() })
+    });
+    if let Some(rival) = recorded {
+        state.discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY));
+    }
+
     let Some((rival, until)) = state.discovery.known().contest.clone() else { return };
     let is_contested = until > Instant::now();
     for (_, shared) in state.groups.get().iter().flat_map(|groups| groups.host.started()) {
-        shared.is_suspended.store(is_contested, Ordering::Relaxed);
+        shared.is_suspended.store(is_contested, Ordering::SeqCst);
     }
 
     if is_contested {

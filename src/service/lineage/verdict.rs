@@ -22,7 +22,7 @@ use crate::service::protocol::profile::Source;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
     Continue,
-    /// Refuse requests while the two are in contact.
+    /// Refuse requests while the two are in contact. After a recovery, `rivals` makes that last.
     Refuse,
     /// Stop, because an order binds this cluster.
     Obey,

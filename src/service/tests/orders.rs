@@ -1,7 +1,7 @@
 //! Which cluster serves after a restore or a recovery.
 
 use futures::future::join_all;
-use paxos_core::ids::ClusterId;
+use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_env::fs;
 use tokio::sync::mpsc;
 
@@ -10,6 +10,7 @@ use super::*;
 use crate::operations::backup::{self, Backup};
 use crate::service::lineage::rivals::RIVAL_MEMORY;
 use crate::service::lineage::supersede;
+use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::{self, RestoreOrder};
 
 async fn stop(nodes: &[AppNode<Words>]) {
@@ -272,19 +273,92 @@ fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() 
     });
 }
 
+/// Returns a recovered node that refuses requests, and the old majority, which cannot dial it.
+async fn contested_recovery(site: &Site) -> (AppNode<Words>, Vec<AppNode<Words>>) {
+    stop(&site.founded().await).await;
+    recover(site, 0);
+    stop(&[site.open_ready(0).await]).await;
+
+    let unreachable = site.settings(0).listen(&site.addresses[3]).advertise(&site.addresses[0]);
+    let recovered = start(unreachable).await;
+    let returned = join_all((1..=2).map(|node| site.open_ready(node))).await;
+    reports(&recovered, "requests are refused").await;
+    assert_eq!(say(&returned[0], "first").await, 2);
+    (recovered, returned)
+}
+
 #[test]
-fn recovered_node_that_the_old_majority_cannot_dial_refuses_requests() {
+fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
     simulate(async {
         let site = Site::new().await;
-        stop(&site.founded().await).await;
-        recover(&site, 0);
-        stop(&[site.open_ready(0).await]).await;
-
-        let unreachable = site.settings(0).listen(&site.addresses[3]).advertise(&site.addresses[0]);
-        let recovered = start(unreachable).await;
-        let returned = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        let (recovered, old) = contested_recovery(&site).await;
+        stop(&old).await;
+        sleep(RIVAL_MEMORY * 3).await;
         reports(&recovered, "requests are refused").await;
-        assert_eq!(say(&returned[0], "first").await, 2);
+
+        stop(&[recovered]).await;
+        let recovered = site.open(0).await;
+        recovered.execute("first".to_owned()).await.unwrap_err();
+
+        // The other old voter could still be part of a majority.
+        loses_conflict(&site.open(1).await).await;
+        sleep(RIVAL_MEMORY * 3).await;
+        recovered.read(|words| words.0.len()).await.unwrap_err();
+
+        follow_advice(&recovered).await;
+        assert_eq!(say(&recovered, "later").await, 1);
+    });
+}
+
+#[test]
+fn refusal_of_a_recovered_node_ends_when_the_old_majority_stops_for_it() {
+    simulate(async {
+        let site = Site::new().await;
+        let (recovered, old) = contested_recovery(&site).await;
+        stop(&[recovered]).await;
+
+        let reachable = site.open(0).await;
+        join_all(old.iter().map(loses_conflict)).await;
+        assert_eq!(say(&reachable, "later").await, 1);
+    });
+}
+
+#[test]
+fn members_share_a_contest_and_an_outdated_record_neither_reopens_nor_ends_it() {
+    let voters = [1, 2, 3].map(ReplicaId::new);
+    let contested = |order: &Order| order.contested("old:7000".to_owned(), voters.into());
+    let recovery = Order::recovery(ClusterId::new(7), voters[0]);
+    let first = contested(&recovery);
+
+    let mut member = Lineage::default();
+    for (order, is_open) in [
+        (recovery.clone(), false),
+        (first.clone(), true),
+        (recovery, true),
+        (first.obeyed_by(voters[1]), true),
+        (first.obeyed_by(voters[2]), false),
+        (first.clone(), false),
+        (contested(&first), true),
+        (first.obeyed_by(voters[1]).obeyed_by(voters[2]), true),
+    ] {
+        member.merge(&Lineage { orders: vec![order], ..Lineage::default() });
+        assert_eq!(member.orders[0].open_contest().is_some(), is_open, "{member:?}");
+    }
+}
+
+#[test]
+fn refusal_of_a_restored_node_ends_when_the_old_nodes_are_stopped() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        let backup = export(&site, &old[0]).await;
+        service::restore(&backup, &site.dir(3), &site.addresses[3]).unwrap();
+        stop(&[start_ready(site.listing(3, &[3])).await]).await;
+
+        let restored = start(site.settings(3).advertise(&site.addresses[3])).await;
+        reports(&restored, "requests are refused").await;
+        stop(&old).await;
+        assert_eq!(say(&restored, "first").await, 2);
     });
 }
 

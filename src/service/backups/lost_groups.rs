@@ -15,6 +15,7 @@ use crate::operations::admin::{Diagnosis, LeaderContact, LostGroupReport, Recove
 use crate::operations::backup::online::{copy_survivor, create_group};
 use crate::operations::backup::{Backup, Progress};
 use crate::runtime::mailbox::{Control, OpenSnapshot};
+use crate::runtime::status::Receiving;
 use crate::service::groups::{Groups, RestoreStep};
 use crate::service::state::State;
 use crate::types::machine::catalog;
@@ -62,16 +63,20 @@ pub(super) struct Extent {
 
 pub(super) fn extent_here(groups: &Groups, group: GroupId) -> Option<Extent> {
     let status = groups.running(group)?.shared().status();
-    // A download from a lost peer stays open.
-    let arriving = status.snapshots.receiving.filter(|snapshot| {
-        snapshot.held_bytes >= snapshot.bytes
-            || status.replica.connected_peers.contains(&snapshot.from)
-    });
-    let arriving = arriving.map_or(Slot::ZERO, |snapshot| snapshot.slot);
+    let arriving = arriving_slot(status.snapshots.receiving, &status.replica.connected_peers);
     Some(Extent {
         trimmed: status.replica.trimmed,
         committed: status.replica.committed.max(arriving),
     })
+}
+
+/// Returns the slot of a snapshot whose download can finish. One from a lost peer stays open.
+fn arriving_slot(receiving: Option<Receiving>, connected: &[ReplicaId]) -> Slot {
+    receiving
+        .filter(|snapshot| {
+            snapshot.held_bytes >= snapshot.bytes || connected.contains(&snapshot.from)
+        })
+        .map_or(Slot::ZERO, |snapshot| snapshot.slot)
 }
 
 /// The epoch of a membership, and the hosts of its voters.
@@ -411,4 +416,20 @@ async fn bootstrap(
         return Err("it has committed more slots meanwhile; try again".to_owned());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn download_from_a_lost_peer_counts_only_if_it_is_complete() {
+        let from = ReplicaId::new(1);
+        let slot = Slot::new(9);
+        let download = |held_bytes| Some(Receiving { from, slot, held_bytes, bytes: 100 });
+
+        assert_eq!(arriving_slot(download(99), &[ReplicaId::new(2)]), Slot::ZERO);
+        assert_eq!(arriving_slot(download(99), &[from]), slot);
+        assert_eq!(arriving_slot(download(100), &[]), slot);
+    }
 }

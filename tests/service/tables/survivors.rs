@@ -7,7 +7,7 @@ use paxos::service::Survivors;
 use paxos::tables::Tables;
 use paxos::{GroupId, Kinds, Opener, Service};
 use paxos_env::fs::{self, File};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::{Tally, cluster, say, state_dir, times, wipe};
 use super::map::FILE;
@@ -92,6 +92,12 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
     let _third = cluster.open_with(third, open).await.unwrap();
     let node = cluster.open_with(survivor, open).await.unwrap();
     sleep(Duration::from_secs(10)).await;
+
+    // Until a recovery is ordered, a leader may still complete the replay, so a request waits.
+    let replaying = node.host().node::<Tables<Tally>>(group).await.unwrap();
+    timeout(Duration::from_secs(1), replaying.snapshot()).await.unwrap_err();
+    drop(replaying);
+
     let report = recover_group(&node.host(), group).await.unwrap();
     assert!(report.committed < written, "{report:?}");
     report.error.map_or(Ok(()), Err)?;

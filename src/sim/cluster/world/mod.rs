@@ -141,7 +141,7 @@ impl World {
         self.network().links.new_address()
     }
 
-    /// Replaces the DNS records of `name`.
+    /// Replaces the DNS records of `name`. Those of `MACHINE/NAME` override them on that machine.
     pub(crate) fn set_name(&self, name: &str, addresses: &[IpAddr]) {
         self.record(format_args!("{name} resolves to {addresses:?}"));
         lock(&self.shared.names).set(name, addresses);

@@ -308,7 +308,8 @@ impl paxos_env::sim::Process for State {
     }
 
     fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        lock(&self.machine.world().shared.names).resolve(name)
+        let names = lock(&self.machine.world().shared.names);
+        names.resolve(&format!("{}/{name}", self.machine.name())).or_else(|_| names.resolve(name))
     }
 
     fn boot_id(&self) -> String {

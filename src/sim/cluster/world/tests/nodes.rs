@@ -112,9 +112,13 @@ fn hosts_create_a_group_and_serve_it() {
     assert_eq!(total, 5);
 }
 
-/// Runs the nodes `a`, `b` and `c` for a minute. The first two names lead to each other's machine
-/// during the `stale` seconds. Returns the addresses that the membership has had for each node.
-fn addresses_with_exchanged_names(stale: core::ops::Range<u32>) -> Vec<String> {
+/// Runs the nodes `a`, `b` and `c` for two minutes. The first two names lead to each other's machine
+/// during the `stale` seconds, but on the machine `early` only for the first eight. Returns the
+/// addresses that the membership has had for each node.
+fn addresses_with_exchanged_names(
+    stale: core::ops::Range<u32>,
+    early: Option<&str>,
+) -> Vec<String> {
     let world = World::new(1);
     let machines = add_machines(&world);
     let tasks = machines.each_ref().map(|machine| {
@@ -125,7 +129,7 @@ fn addresses_with_exchanged_names(stale: core::ops::Range<u32>) -> Vec<String> {
             node.ready().await.unwrap();
 
             let mut addresses = Vec::new();
-            for _ in 0..60 {
+            for _ in 0..120 {
                 let membership = node.membership().unwrap();
                 let own = membership.members().find(|member| Some(member.id) == node.id());
                 addresses.extend_from_slice(&own.unwrap().addresses);
@@ -141,20 +145,35 @@ fn addresses_with_exchanged_names(stale: core::ops::Range<u32>) -> Vec<String> {
         let names = if stale.contains(&second) { ["b", "a", "c"] } else { ["a", "b", "c"] };
         for (name, machine) in names.into_iter().zip(&machines) {
             world.set_name(name, &[machine.address()]);
+            if let Some(early) = early.filter(|_| second == 8) {
+                world.set_name(&format!("{early}/{}", machine.name()), &[machine.address()]);
+            }
         }
         world.run_for(SECOND).unwrap();
     }
+    world.run_for(60 * SECOND).unwrap();
     finish(&world, futures::future::join_all(tasks)).into_iter().flatten().collect()
 }
 
 #[test]
 fn nodes_that_were_founded_under_each_others_names_correct_them() {
-    assert_eq!(addresses_with_exchanged_names(0..8), ["b:7000 a:7000", "a:7000 b:7000", "c:7000"]);
+    assert_eq!(
+        addresses_with_exchanged_names(0..8, None),
+        ["b:7000 a:7000", "a:7000 b:7000", "c:7000"]
+    );
+}
+
+#[test]
+fn name_that_a_member_confirmed_from_its_outdated_records_is_corrected() {
+    for early in ["a", "b"] {
+        let addresses = addresses_with_exchanged_names(0..20, Some(early));
+        assert_eq!(addresses, ["b:7000 a:7000", "a:7000 b:7000", "c:7000"], "{early}");
+    }
 }
 
 #[test]
 fn names_that_are_exchanged_for_a_short_time_are_not_recorded() {
-    assert_eq!(addresses_with_exchanged_names(8..28), ["a:7000", "b:7000", "c:7000"]);
+    assert_eq!(addresses_with_exchanged_names(8..28, None), ["a:7000", "b:7000", "c:7000"]);
 }
 
 #[test]

@@ -33,6 +33,7 @@ use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus, Pu
 use crate::types::capacity::Shortage;
 use crate::types::error::{ClientError, ReconfigureError, Rejection, StopReason, TransferError};
 use crate::types::machine::StateMachine;
+use crate::types::machine::migrations::Migrations;
 #[cfg(all(unix, feature = "ctl"))]
 use crate::types::metrics::sources::Sources;
 use crate::types::metrics::{Meters, Metrics};
@@ -114,6 +115,8 @@ pub(crate) struct Shared {
     pub(crate) is_catalog: AtomicBool,
     /// Present if the node takes part in audits.
     pub(crate) audit: OnceLock<Arc<SharedAudit>>,
+    /// Present if the state machine lists migrations.
+    migrations: Mutex<Option<Arc<dyn Migrations>>>,
     /// The name of the application, for backups.
     pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
@@ -193,6 +196,7 @@ impl Shared {
             level_hold: Hold::default(),
             is_catalog: AtomicBool::new(false),
             audit: OnceLock::new(),
+            migrations: Mutex::new(None),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(false),
@@ -284,6 +288,20 @@ impl Shared {
     /// Returns whether the state has yet to be compared before it serves. Rule H18.
     pub(crate) fn is_unverified(&self) -> bool {
         self.audit.get().is_some_and(|audit| audit.is_unverified())
+    }
+
+    /// Returns the slot from which no reply may leave, until a majority has had the same panic. Rule H22.
+    #[inline]
+    pub(crate) fn unconfirmed_panic(&self) -> Option<Slot> {
+        self.audit.get()?.unconfirmed_panic()
+    }
+
+    pub(crate) fn migrations(&self) -> Option<Arc<dyn Migrations>> {
+        self.migrations.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_migrations(&self, migrations: Option<Arc<dyn Migrations>>) {
+        *self.migrations.lock().unwrap_or_else(PoisonError::into_inner) = migrations;
     }
 
     /// Returns whether the state was given up for a peer's copy, which is not complete yet.

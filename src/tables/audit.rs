@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use paxos_core::ids::Slot;
 
+use super::panics;
 use super::rows::Summary;
 use super::schema::Schema;
 use super::state::State;
@@ -101,6 +102,17 @@ impl Audited {
         self.audit.get().is_none_or(|audit| audit.standing(Standing::replay_objection).is_none())
     }
 
+    /// Returns whether a panic may cost only its command, because audits find a replica that has it alone.
+    pub(super) fn compares_panics(&self) -> bool {
+        cfg!(panic = "unwind") && self.audit.get().is_some()
+    }
+
+    pub(super) fn on_panic(&self, slot: Slot) {
+        if let Some(audit) = self.audit.get() {
+            audit.change(|standing| standing.on_panic(slot));
+        }
+    }
+
     /// The first field covers all rows. The others only name the table that differs.
     fn inspection(&self) -> Inspection {
         let digests = self.digests();
@@ -175,6 +187,7 @@ impl Replayable for Audited {
     }
 
     fn observe(&self, audit: &Arc<SharedAudit>) {
+        panics::watch_places();
         self.audit.get_or_init(|| Arc::clone(audit));
     }
 }

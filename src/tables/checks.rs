@@ -8,37 +8,71 @@ use std::io::{self, ErrorKind};
 use paxos_env::fs;
 
 use super::database::{Database, End};
-use super::rows::Fingerprints;
+use super::history::{History, run_release_with};
+use super::rows::{Fingerprints, Indexes};
 use super::schema::{Declared, Schema, unsupported};
 use super::state::State;
-use super::{migration, unique};
+use super::{index_build, unique};
+use crate::base::problem::Problem;
 use crate::operations::backup::state_files::{DROPPED_FIELDS, MIGRATION_NAMES, TABLE_NAMES};
 use crate::service::StateDir;
 
+/// Begins the line with the level and the name of a migration, in the record of a release.
+const LINE_START: &str = "migration ";
+pub(super) const RELEASE_SKIPPED: &str = "release_skipped";
 /// The number of rows at the ends of a table that every start reads.
 pub(super) const SAMPLE_ROWS: u64 = 16;
 /// A check of more rows than this is logged, because it delays the start.
 pub(super) const SILENT_ROWS_MAX: u64 = 10_000;
 
-/// Checks the tables, also against what the previous release has declared.
+/// Checks the tables, also against what the previous release has declared. Returns the indexes
+/// that match their rows.
 pub(super) fn check_at_startup(
     dir: &StateDir,
     schema: &Schema,
     database: &mut Database,
-) -> io::Result<()> {
+) -> io::Result<Indexes> {
     let state = State::of(database)?;
-    check_rows(schema, &state, database.fingerprints())?;
-
     let tables = read_record(dir, TABLE_NAMES)?;
     let tables: Vec<_> = tables.lines().collect();
-    check_not_renamed(&tables, &schema.table_names(), &state)?;
-
     let levels = read_record(dir, MIGRATION_NAMES)?;
-    check_levels_are_new(schema, &levels, &migration::begun(schema, &state)?)?;
-    unique::check_releases_agree(schema, &levels, level_in(&levels), &tables)?;
 
+    // A missing migration explains why rows do not fit, so it is named first.
+    let history = History::check(schema, &state)?;
+    if !tables.is_empty() {
+        history.check_has_retired(level_in(&levels))?;
+    }
+    check_none_is_dropped(schema, &levels, &history)?;
+
+    check_rows(schema, &state, database.fingerprints())?;
+    check_not_renamed(&tables, &schema.table_names(), &state)?;
+    check_levels_are_new(schema, &levels, &history)?;
+    unique::check_releases_agree(schema, &levels, level_in(&levels), &tables)?;
+    let indexes = index_build::verified(schema, &state)?;
+    unique::check_functions_agree(schema, &levels, &state.summary.indexes, &indexes)?;
+
+    warn_of_gaps(dir, schema, &history, level_in(&levels));
     drop(state);
-    database.set_fingerprints(schema.fingerprints())
+    database.set_fingerprints(schema.fingerprints())?;
+    Ok(indexes)
+}
+
+/// A release that does not list a migration cannot tell a level that had one from any other.
+fn warn_of_gaps(dir: &StateDir, schema: &Schema, history: &History<'_>, level: u32) {
+    for migration in history.unlisted() {
+        tracing::warn!(
+            migration,
+            "list this migration as `Retired`, so that data without it is refused"
+        );
+    }
+
+    if history.may_skip_before(level, schema.level) {
+        let cause =
+            format!("this release of level {} has found data of level {level}", schema.level);
+        let remedy = "if a release in between had a migration, run that release and raise to its level \
+                      first; otherwise raise the level";
+        dir.report_problem(Problem::warning(RELEASE_SKIPPED, cause, remedy));
+    }
 }
 
 /// Records what this release declares, once its node has started.
@@ -83,8 +117,18 @@ pub(super) fn check_rows(schema: &Schema, state: &State, checked: &Fingerprints)
 }
 
 /// Checks a few rows of a copy, whose values have all been read already.
-pub(super) fn check_copy(schema: &Schema, state: &State) -> io::Result<()> {
-    migration::begun(schema, state)?;
+pub(super) fn check_copy(
+    dir: &StateDir,
+    schema: &Schema,
+    state: &State,
+    level: Option<u32>,
+) -> io::Result<()> {
+    let history = History::check(schema, state)?;
+    if let Some(level) = level {
+        history.check_at_level(level)?;
+        warn_of_gaps(dir, schema, &history, level);
+    }
+
     let tables = schema.check_summary(&state.summary)?;
     tables.into_iter().try_for_each(|table| check_table(table, state, SAMPLE_ROWS, SAMPLE_ROWS))
 }
@@ -120,20 +164,56 @@ fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Res
 fn list_migrations(schema: &Schema) -> String {
     let level = (schema.level > 0).then(|| schema.level.to_string());
     let names = schema.migrations.iter().map(|declared| format!("{:?}", declared.migration.name()));
-    level.into_iter().chain(names).chain(unique::list(schema)).collect::<Vec<_>>().join("\n")
+    // Release 0.1.5 reads only the names, after a rollback.
+    let with_levels = schema.migrations.iter().map(|declared| {
+        format!("{LINE_START}{}", serde_json::json!((declared.migration.name(), declared.level)))
+    });
+    level
+        .into_iter()
+        .chain(names)
+        .chain(with_levels)
+        .chain(unique::list(schema))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn level_in(record: &str) -> u32 {
     record.lines().next().and_then(|line| line.parse().ok()).unwrap_or(0)
 }
 
+/// Refuses a release that would let the level pass a migration of the previous one, which has not run.
+fn check_none_is_dropped(schema: &Schema, earlier: &str, history: &History<'_>) -> io::Result<()> {
+    let name_only = |line| Some((serde_json::from_str(line).ok()?, level_in(earlier)));
+    let with_level = |line: &str| serde_json::from_str(line.strip_prefix(LINE_START)?).ok();
+    let listed = earlier.lines().filter_map(|line| -> Option<(String, u32)> {
+        with_level(line).or_else(|| name_only(line))
+    });
+
+    for (name, level) in listed {
+        let is_kept = schema.migrations.iter().any(|known| known.migration.name() == name);
+        if history.has_rows && level <= schema.level && !is_kept && !history.includes(&name) {
+            return Err(unsupported(format!(
+                "the data has not had the migration {name:?} of the previous release, which this one \
+                 drops; {}; to withdraw it instead, first roll back to a release below its level",
+                run_release_with(&name)
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a new migration at a level that the previous release supports, which would ignore its steps.
-fn check_levels_are_new(schema: &Schema, earlier: &str, begun: &[String]) -> io::Result<()> {
+fn check_levels_are_new(schema: &Schema, earlier: &str, history: &History<'_>) -> io::Result<()> {
     let earlier_level = level_in(earlier);
+    // This is a rollback, perhaps to a release that was skipped.
+    if schema.level < earlier_level {
+        return Ok(());
+    }
+
     for declared in schema.migrations.iter().filter(|declared| declared.level <= earlier_level) {
         let name = declared.migration.name();
         let quoted = format!("{name:?}");
-        if !earlier.lines().any(|line| line == quoted) && !begun.iter().any(|other| other == name) {
+        if !earlier.lines().any(|line| line == quoted) && !history.includes(name) {
             return Err(unsupported(format!(
                 "this release adds the migration {quoted} at level {}, which the previous release \
                  supports without it; give it and `TableApp::LEVEL` a level above {earlier_level}",

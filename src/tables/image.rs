@@ -14,6 +14,7 @@ use redb::Durability;
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::file::damaged;
+use super::history::History;
 use super::rows::{PREFIX_BYTES, ROW, Row, Summary, Totals};
 use super::schema::{Schema, unsupported};
 use super::store::Store;
@@ -101,6 +102,8 @@ impl Exporter {
 pub(super) struct Importer {
     database: Database,
     schema: Arc<Schema>,
+    /// The level of the image, if it is known.
+    level: Option<u32>,
     /// The start of a record whose end has not arrived.
     rest: BytesMut,
     summary: Option<Summary>,
@@ -120,8 +123,15 @@ impl Importer {
         Ok(())
     }
 
-    pub(super) fn new(database: Database, schema: Arc<Schema>) -> Self {
-        Self { database, schema, rest: BytesMut::new(), summary: None, totals: Totals::default() }
+    pub(super) fn new(database: Database, schema: Arc<Schema>, level: Option<u32>) -> Self {
+        Self {
+            database,
+            schema,
+            level,
+            rest: BytesMut::new(),
+            summary: None,
+            totals: Totals::default(),
+        }
     }
 
     pub(super) fn write(&mut self, chunks: Vec<Bytes>) -> io::Result<()> {
@@ -132,6 +142,10 @@ impl Importer {
         while let Some((key, row)) = take_record(&mut self.rest) {
             if self.summary.is_none() {
                 let summary = postcard::from_bytes(&row.value).map_err(|_| invalid())?;
+                // A missing migration explains why rows do not fit, so it is named first.
+                if let Some(level) = self.level {
+                    History::unread(&self.schema, &summary).check_has_retired(level)?;
+                }
                 self.schema.check_summary(&summary)?;
                 self.summary = Some(summary);
             } else if key.len() >= PREFIX_BYTES && key[0] == ROW {

@@ -25,7 +25,7 @@ const NEVER: (u32, u32) = (u32::MAX, u32::MAX);
 /// constant, list it in [`TableApp::INDEXES`](super::TableApp::INDEXES), and read it with
 /// [`View::index`]. Every write keeps it up to date.
 ///
-/// Its function must depend only on its arguments. A panic in it stops the node, as one in `apply` does.
+/// Its function must depend only on its arguments. A panic in it fails the command, as one in `apply` does.
 ///
 /// ```
 /// use paxos::tables::{Index, Table, View};
@@ -213,7 +213,7 @@ impl<I, K, V> fmt::Debug for IndexView<'_, I, K, V> {
 impl View {
     /// Returns an index, for reading. In a command, it includes that command's writes.
     pub fn index<I: Key, K: Key, V: Value>(&self, index: Index<I, K, V>) -> IndexView<'_, I, K, V> {
-        let keys = self.or_unwind(self.find_index(index.name, TypeId::of::<Index<I, K, V>>()));
+        let keys = self.or_fail(self.find_index(index.name, TypeId::of::<Index<I, K, V>>()));
         IndexView { view: self, keys, table: self.declared(index.table), index }
     }
 
@@ -225,12 +225,15 @@ impl View {
             )));
         };
 
-        if !self.state.summary.indexes.contains_key(name) {
-            return Err(unsupported(format!(
+        match self.state.summary.indexes.get(name) {
+            Some(summary) if summary.is_usable() => Ok(keys),
+            Some(_) => {
+                Err(keys.error("it does not match its rows; the warning `index_unusable` says why"))
+            }
+            None => Err(unsupported(format!(
                 "the index {name:?} has not been built; start the node with this release"
-            )));
+            ))),
         }
-        Ok(keys)
     }
 }
 

@@ -26,15 +26,17 @@ const SORTED: &str = "tables.sorted";
 /// The memory that an entry takes beside its key.
 const ENTRY_OVERHEAD: usize = 96;
 
-/// Deletes the indexes that are stale or no longer declared, and builds those that are missing.
+/// Deletes all indexes but those that are [`verified`], and builds the missing ones. `on_bad_row`
+/// gets the error of a row without keys. If it accepts that, the index is left unusable.
 pub(super) fn update(
     dir: &Path,
     schema: &Schema,
     database: &mut Database,
+    indexes: Indexes,
     memory_bytes: usize,
+    on_bad_row: &dyn Fn(io::Error) -> io::Result<()>,
 ) -> io::Result<()> {
     let state = State::of(database)?;
-    let indexes = verified(schema, &state)?;
     let is_valid = |index: &&DeclaredIndex| indexes.contains_key(index.keys.name);
     let (valid, missing): (Vec<_>, Vec<_>) = schema.indexes.iter().partition(is_valid);
 
@@ -51,7 +53,15 @@ pub(super) fn update(
         builder.delete(&prefix)?;
     }
     for index in missing {
-        builder.build(dir, schema, index)?;
+        match builder.build(dir, schema, index) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                on_bad_row(error)?;
+                let summary =
+                    IndexSummary { program: IndexSummary::UNUSABLE, totals: Totals::default() };
+                builder.summary.indexes.insert(index.keys.name.to_owned(), summary);
+            }
+            built => built?,
+        }
     }
     builder.write(&[], Durability::Immediate)
 }
@@ -112,7 +122,9 @@ fn derive_all(
     let mut scan = state.scan(table.bounds());
     while let Some((key, row)) = scan.next(End::Front)? {
         progress.advance();
-        for entry in index.entries(&key, &*table.decode_row(&key, &row)?)? {
+        let at_row =
+            |error| table.error(format_args!("at the row {}, {error}", table.show_key(&key)));
+        for entry in index.entries(&key, &*table.decode_row(&key, &row)?).map_err(at_row)? {
             totals = totals.plus(Totals::of(&entry.0, entry.1.head()));
             visit(entry)?;
         }

@@ -11,10 +11,11 @@ use paxos_storage::inspect::Inspection;
 
 use super::TableApp;
 use super::database::Database;
+use super::history::History;
 use super::schema::Schema;
 use super::state::State;
 use super::view::View;
-use super::{checks, index_build, migration};
+use super::{checks, index_build};
 use crate::operations::backup::state_files::{OWNER, ROOT, TABLES};
 use crate::service::{LOG, REPLICA, not_found, open_log, slots_after};
 
@@ -79,7 +80,7 @@ impl StoppedTables {
         let database = Database::open_read_only(&state_dir, cache_bytes)?;
         let mut state = State::of(&database)?;
         checks::check_rows(&schema, &state, database.fingerprints())?;
-        migration::begun(&schema, &state)?;
+        History::check(&schema, &state)?;
         let indexes = index_build::verified(&schema, &state)?;
         Arc::make_mut(&mut state.summary).indexes = indexes;
 

@@ -7,7 +7,6 @@
 
 use core::fmt;
 use core::marker::PhantomData;
-use core::time::Duration;
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -21,6 +20,8 @@ use super::audit::Audited;
 use super::checks::forget_release;
 use super::database::file_bytes;
 use super::image::export;
+use super::migration_access::MigrationAccess;
+use super::pacing::Pacing;
 use super::reads::{ReadBatch, Readers};
 use super::restore::restore;
 use super::schema::Schema;
@@ -33,10 +34,12 @@ use crate::app::inspect::{cpu_time, program};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
 use crate::base::blocking::spawn_blocking;
+use crate::base::migration_step::{Build, MigrationStep};
 use crate::service::StateDir;
 use crate::types::codec::{CodecError, cbor};
 use crate::types::error::Rejection;
 use crate::types::machine::files::StateFiles;
+use crate::types::machine::migrations::Migrations;
 use crate::types::machine::{
     AnswerQueries, Batch, MigrationStatus, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
@@ -45,26 +48,15 @@ pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot 
     place or one node at a time; start the `App` again, take a backup while it runs, and restore that \
     into empty directories for this program (docs/tables.md, \"Moving from an App\")";
 
-/// Commands and reads wait while a migration takes a step, so it should take no longer than this.
-const STEP_TIME: Duration = Duration::from_millis(50);
-const FIRST_STEP_ROWS: u16 = 8;
-
-/// Returns the most rows for the step after one of this cost. A long key or a slow function can make
-/// a row take thousands of times as long as usual.
-fn next_step_rows(rows: u16, cost: Duration) -> u16 {
-    let in_time = u128::from(rows) * STEP_TIME.as_micros() / cost.as_micros().max(1);
-    u16::try_from(in_time).unwrap_or(u16::MAX).min(rows.saturating_mul(2)).max(1)
-}
-
 /// The [`StateMachine`] that runs a [`TableApp`]. It also names such an app in the handles:
 /// `AppNode<Tables<Ledger>>`, `connect::<Tables<Ledger>>` and `host.group::<Tables<Ledger>>`.
 pub struct Tables<A> {
     store: Arc<Store>,
     audited: Arc<Audited>,
-    /// Why the last step of a migration has stopped at a row.
-    obstacle: Option<String>,
-    /// The most rows that a step is expected to pass in [`STEP_TIME`].
-    step_rows_max: u16,
+    /// Present if the release lists migrations.
+    pacing: Option<Pacing>,
+    /// The level of the image that is restored next, if it is known.
+    image_level: Option<u32>,
     queries: QueryHandler<View>,
     readers: Readers,
     app: PhantomData<fn() -> A>,
@@ -98,11 +90,14 @@ impl<A: TableApp> Tables<A> {
     ) -> io::Result<Self> {
         let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
         let audited = Audited::new(program::<A>(), &store.schema, store.state());
+        let has_migrations = store.schema.listed_migrations().next().is_some();
+        let pacing =
+            has_migrations.then(|| Pacing::new(Build::of((store.schema.program)().unwrap_or(0))));
         Ok(Self {
             store,
             audited: audited.into(),
-            obstacle: None,
-            step_rows_max: FIRST_STEP_ROWS,
+            pacing,
+            image_level: None,
             queries,
             readers: Readers::new(),
             app: PhantomData,
@@ -129,8 +124,7 @@ impl<A: TableApp> Tables<A> {
         let audited = Arc::clone(&self.audited);
         let applying = spawn_blocking(move || {
             let mut result = T::default();
-            let may_be_stored = audited.may_be_stored();
-            let applied = store.apply(slot, clock.millis(), may_be_stored, &mut |tx, millis| {
+            let applied = store.apply(slot, clock.millis(), &audited, &mut |tx, millis| {
                 result = change(tx, &Context::at_millis(slot, millis).with_level(tx.level()));
             });
             store.dir.or_stop(applied);
@@ -199,28 +193,32 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn pending_migration(&self) -> Option<MigrationStatus> {
-        if self.store.schema.migrations.is_empty() {
-            return None;
-        }
-        let status = self.view().migration_status(self.store.buffer_bytes)?;
-        let step_rows = status.step_rows.min(self.step_rows_max);
-        Some(MigrationStatus { step_rows, obstacle: self.obstacle.clone(), ..status })
+        self.pacing.as_ref()?.status(&self.view(), self.store.buffer_bytes)
+    }
+
+    fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
+        Some(Arc::new(MigrationAccess::new(&self.store, self.pacing.as_ref()?.build)))
+    }
+
+    fn expect_image_at(&mut self, level: u32) {
+        self.image_level = Some(level);
     }
 
     fn apply_migration_step(
         &mut self,
         slot: Slot,
         clock: LogClock,
-        rows: u16,
+        step: MigrationStep,
     ) -> BoxFuture<'_, ()> {
-        let step = move |tx: &mut Transaction, cx: &Context| {
+        let take = move |tx: &mut Transaction, cx: &Context| {
             let began = cpu_time();
-            (A::migration_step(tx, cx, rows).err(), cpu_time().saturating_sub(began))
+            (A::migration_step(tx, cx, step).err(), cpu_time().saturating_sub(began))
         };
         Box::pin(async move {
-            let (obstacle, cost) = self.apply_slot(slot, clock, step).await;
-            self.obstacle = obstacle;
-            self.step_rows_max = next_step_rows(rows, cost);
+            let (obstacle, cost) = self.apply_slot(slot, clock, take).await;
+            if let Some(pacing) = &mut self.pacing {
+                pacing.on_step(&self.store.view(), step.rows, cost, obstacle);
+            }
         })
     }
 
@@ -293,7 +291,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
-        let restored = restore(Arc::clone(&self.store), slot, from, A::import).await;
+        self.pacing = self.pacing.take().map(|pacing| Pacing::new(pacing.build));
+        let level = self.image_level.take();
+        let restored = restore(Arc::clone(&self.store), slot, level, from, A::import).await;
         let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::Unsupported;
         if restored.as_ref().is_err_and(is_refusal)
             && self.store.is_new
@@ -318,16 +318,5 @@ impl<A: TableApp> StateMachine for Tables<A> {
         let discarded = spawn_blocking(move || store.discard()).await.map_err(io::Error::from);
         discarded.flatten().map_err(SnapshotError::Io)?;
         self.restore(slot, from).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn steps_double_while_they_are_quick_and_shrink_at_once() {
-        let after = |millis| next_step_rows(100, Duration::from_millis(millis));
-        assert_eq!([0, 40, 500, 60_000].map(after), [200, 125, 10, 1]);
     }
 }

@@ -11,17 +11,23 @@ mod database;
 mod duplicates;
 mod file;
 mod fingerprint;
+mod history;
 mod image;
 mod index;
 mod index_build;
+mod index_update;
 mod inspect;
 pub(crate) mod json;
 mod key;
 mod machine;
-pub(crate) mod migration;
+mod migration;
+mod migration_access;
 mod open;
 mod order;
 mod overlay;
+mod pacing;
+mod panics;
+pub(crate) mod progress;
 mod ranges;
 mod reads;
 mod restore;
@@ -32,6 +38,7 @@ mod scrub;
 #[cfg(feature = "sim")]
 mod simulated;
 mod state;
+pub(crate) mod steps;
 mod store;
 mod transaction;
 mod unique;
@@ -49,15 +56,17 @@ pub use self::key::{
     Amount, AsKey, Borrowed, Borrows, Element, Key, ParseAmountError, Prefix, TextPrefix, Timestamp,
 };
 pub use self::machine::Tables;
-pub use self::migration::{ForEachRow, Migration, MoveRows};
+pub use self::migration::{ForEachRow, Migration, MoveRows, Retired};
 pub use self::open::open_tables;
 pub use self::ranges::Rows;
 pub use self::restore::AppState;
 pub use self::schema::{AnyTable, Table, Value};
+use self::steps::Obstacle;
 pub use self::transaction::Transaction;
 pub use self::unique::Duplicate;
 pub use self::view::View;
 use crate::app::Context;
+use crate::base::migration_step::MigrationStep;
 
 /// Like an [`crate::App`], but its whole state is in tables on disk, so its methods take no `self`.
 ///
@@ -110,7 +119,7 @@ pub trait TableApp: 'static {
     /// lacks before it serves. Only [uniqueness](Index::unique_from) needs a level.
     const INDEXES: &'static [&'static dyn AnyIndex] = &[];
 
-    /// The migrations, in the order in which they run. Keep each until it has ended.
+    /// The migrations, in the order in which they run. Once one has ended, put a [`Retired`] in its place.
     const MIGRATIONS: &'static [&'static dyn Migration] = &[];
 
     /// The serialized names of the fields that were removed from values on purpose, at any depth. A
@@ -129,8 +138,9 @@ pub trait TableApp: 'static {
 
     /// Applies one command. If it returns an error, its writes are undone.
     ///
-    /// It must be deterministic, as [`crate::App::apply`] must. A panic stops the node, and every
-    /// other replica when it reaches the same command.
+    /// It must be deterministic, as [`crate::App::apply`] must. A panic undoes the command, and its
+    /// caller gets [`crate::Rejection::Panicked`]. With `panic = "abort"` or the low-level API, it
+    /// stops every replica instead.
     fn apply(
         tx: &mut Transaction,
         cx: &Context,
@@ -197,7 +207,11 @@ pub trait TableApp: 'static {
 
     /// Lets the simulator record each step.
     #[doc(hidden)]
-    fn migration_step(tx: &mut Transaction, _cx: &Context, rows: u16) -> Result<(), String> {
-        tx.migrate(rows)
+    fn migration_step(
+        tx: &mut Transaction,
+        _cx: &Context,
+        step: MigrationStep,
+    ) -> Result<(), Obstacle> {
+        tx.take_step(step)
     }
 }

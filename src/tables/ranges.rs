@@ -178,7 +178,7 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
             view.check_successive(self.keys, &previous, &key);
         }
         if let Some(table) = self.indexed {
-            row = view.or_unwind(row_of_entry(view, self.keys, table, &key[row.hash as usize..]));
+            row = view.or_fail(row_of_entry(view, self.keys, table, &key[row.hash as usize..]));
         }
 
         let key = view.or_unwind(self.keys.decode_key(&key[self.start().len() - PREFIX_BYTES..]));

@@ -68,6 +68,7 @@ async fn read(from: &mut Fuse<SnapshotStream>, bytes: usize) -> io::Result<Vec<B
 pub(super) async fn restore(
     store: Arc<Store>,
     slot: Slot,
+    level: Option<u32>,
     from: SnapshotStream,
     import: Import,
 ) -> io::Result<()> {
@@ -84,7 +85,7 @@ pub(super) async fn restore(
     Importer::strip_format(&mut start)?;
     let creator = Arc::clone(&store);
     let database = spawn_blocking(move || creator.create()).await??;
-    let mut importer = Importer::new(database, Arc::clone(&store.schema));
+    let mut importer = Importer::new(database, Arc::clone(&store.schema), level);
 
     // The next chunks arrive while the last ones are written.
     let mut chunks = vec![start];
@@ -101,7 +102,7 @@ pub(super) async fn restore(
             }
         };
     }
-    spawn_blocking(move || store.install(importer.finish()?, slot)).await?
+    spawn_blocking(move || store.install(importer.finish()?, slot, level)).await?
 }
 
 /// Blocks on the disk, and needs a large stack.
@@ -134,5 +135,5 @@ fn import_app(
     let database = Arc::into_inner(database).expect("the transaction has ended");
     let mut database = database.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.write(&state.changes(), &mut database, Durability::None)?;
-    store.install(database, slot)
+    store.install(database, slot, None)
 }

@@ -137,6 +137,15 @@ pub(super) struct IndexSummary {
     pub(super) totals: Totals,
 }
 
+impl IndexSummary {
+    /// The `program` of an index that is known not to match its rows. The next start builds it again.
+    pub(super) const UNUSABLE: Option<u64> = Some(0);
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.program != Self::UNUSABLE
+    }
+}
+
 /// The indexes that are complete, by name.
 pub(super) type Indexes = BTreeMap<String, IndexSummary>;
 

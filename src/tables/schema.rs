@@ -15,8 +15,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::index::{AnyIndex, DeclaredIndex};
 use super::key::{self, Key, PAST};
-use super::migration::{DeclaredMigration, Migration, PROGRESS};
+use super::migration::{DeclaredMigration, Migration};
 use super::order::KeyOrder;
+use super::progress::PROGRESS;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
 use crate::app::inspect::{exact_program, program};
@@ -328,6 +329,7 @@ pub(super) struct Schema {
     pub(super) indexes: Vec<DeclaredIndex>,
     /// In the order in which they run.
     pub(super) migrations: Vec<DeclaredMigration>,
+    pub(super) retired: Vec<DeclaredMigration>,
     /// The highest level that the release supports.
     pub(super) level: u32,
     /// Identifies the executable. The first call reads all of it.
@@ -370,6 +372,7 @@ impl Schema {
             tables,
             indexes: Vec::new(),
             migrations: Vec::new(),
+            retired: Vec::new(),
             level: 0,
             program: || None,
             droppable,
@@ -405,7 +408,7 @@ impl Schema {
         let source = self.position_of(source)?;
         let target = target.map(|target| self.position_of(target)).transpose()?;
 
-        let earlier = || self.migrations.iter();
+        let earlier = || self.listed_migrations();
         let is_moved_away =
             |table| earlier().any(|other| other.source == table && other.target.is_some());
         let mistake = if level == 0 || level > self.level {
@@ -428,8 +431,13 @@ impl Schema {
         for table in target.into_iter().flat_map(|target| [source, target]) {
             self.tables[table].is_moved = true;
         }
-        self.migrations.push(DeclaredMigration { migration, level, source, target });
+        let list = if migration.is_retired() { &mut self.retired } else { &mut self.migrations };
+        list.push(DeclaredMigration { migration, level, source, target });
         Ok(())
+    }
+
+    pub(super) fn listed_migrations(&self) -> impl Iterator<Item = &DeclaredMigration> {
+        self.retired.iter().chain(&self.migrations)
     }
 
     fn position_of(&self, table: &dyn AnyTable) -> io::Result<usize> {

@@ -3,14 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
+use super::TableApp;
 use super::audit::Digests;
 use super::checks::check_rows;
 use super::database::End;
+use super::history::History;
 use super::rows::{Fingerprints, Layer, Summary, after};
 use super::schema::Schema;
 use super::transaction::Transaction;
 use super::view::View;
-use super::{TableApp, migration};
 use crate::app::{Context, due_clock};
 
 const STEP_ROWS: u16 = 2;
@@ -32,7 +33,7 @@ impl View {
         let old = Transaction::on(self.copy()).finish()?;
         let schema = Arc::new(Schema { is_under_test: true, ..Schema::of::<A>(&[])? });
         check_rows(&schema, &old, &Fingerprints::new())?;
-        migration::begun(&schema, &old)?;
+        History::check(&schema, &old)?;
 
         let mut rows = Layer::default();
         let mut tx = Transaction::on_empty(Arc::clone(&schema));

@@ -5,7 +5,7 @@
 //! - The current state includes exactly the slots up to its own, and so does every commit.
 //! - It changes only under the database's lock. Reading it never waits for the disk.
 
-use core::sync::atomic::{AtomicU32, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
@@ -13,17 +13,19 @@ use paxos_core::ids::Slot;
 use paxos_env::fs;
 use redb::Durability;
 
-use super::checks::{check_at_startup, check_copy, record_release};
+use super::audit::Audited;
+use super::checks::{RELEASE_SKIPPED, check_at_startup, check_copy, record_release};
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::duplicates::Duplicates;
-use super::index_build;
+use super::panics::Panics;
 use super::rows::Summary;
 use super::schema::Schema;
 use super::state::State;
 use super::transaction::Transaction;
 use super::view::View;
 use super::watchers::{CLOCK, EVERYTHING, Watchers};
+use super::{index_build, index_update};
 use crate::operations::backup::state_files::TABLES;
 use crate::service::StateDir;
 
@@ -39,6 +41,7 @@ pub(super) struct Store {
     pub(super) is_new: bool,
     level: AtomicU32,
     watchers: Arc<Watchers>,
+    panics: Mutex<Panics>,
     current: Mutex<Current>,
     /// `None` after [`Store::close`], and from [`Store::discard`] until a copy is installed.
     writer: Mutex<Option<Writer>>,
@@ -75,8 +78,8 @@ impl Store {
         let cache_bytes = memory_bytes - buffer_bytes;
         let is_new = !fs::exists(dir.join(TABLES))?;
         let mut database = Database::open(dir, cache_bytes, schema.fingerprints())?;
-        check_at_startup(dir, &schema, &mut database)?;
-        index_build::update(dir, &schema, &mut database, cache_bytes)?;
+        let indexes = check_at_startup(dir, &schema, &mut database)?;
+        index_build::update(dir, &schema, &mut database, indexes, cache_bytes, &Err)?;
         let state = State::of(&database)?;
         let duplicates = Duplicates::find(dir, &schema, &state)?;
         record_release(dir, &schema)?;
@@ -90,6 +93,7 @@ impl Store {
             is_new,
             level: AtomicU32::new(0),
             watchers: Arc::new(Watchers::new()),
+            panics: Mutex::default(),
             // redb syncs the file when it opens it.
             writer: Mutex::new(Some(Writer { database, synced: state.slot, duplicates })),
             current: Mutex::new(Current::of(state)),
@@ -129,6 +133,9 @@ impl Store {
 
     pub(super) fn set_level(&self, level: u32) {
         self.level.store(level, Ordering::Relaxed);
+        if level >= self.schema.level {
+            self.dir.clear_problem(RELEASE_SKIPPED);
+        }
         self.wake_watchers();
     }
 
@@ -150,27 +157,43 @@ impl Store {
         &self,
         slot: Slot,
         clock: u64,
-        may_be_stored: bool,
+        audited: &Audited,
         apply: &mut dyn FnMut(&mut Transaction, u64),
     ) -> io::Result<()> {
         let mut writer = self.writer();
         let writer = writer.as_mut().ok_or_else(absent)?;
-        writer.database.defers_durability = !may_be_stored;
 
         let mut view = self.view();
         let clock = clock.max(view.state.summary.clock);
         view.state.slot = slot;
         Arc::make_mut(&mut view.state.summary).clock = clock;
         view.refusal = Some(OnceLock::new());
+        view.is_panic = audited.compares_panics().then(AtomicBool::default);
+        Panics::forget_place();
 
         let mut transaction = Transaction::on(view);
         apply(&mut transaction, clock);
         let changed = transaction.written | CLOCK;
         let duplicates = core::mem::take(&mut transaction.duplicates);
+        let panics = core::mem::take(&mut transaction.panics);
+        let must_be_stored = transaction.must_be_stored;
         let state = transaction.finish()?;
         writer.duplicates.update(duplicates, &self.dir, &self.schema, &state)?;
 
-        if state.weight() > self.buffer_bytes {
+        if panics.count > 0 {
+            audited.on_panic(slot);
+            self.panics
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .add_and_report(panics, &self.dir);
+        }
+
+        let may_be_stored = audited.may_be_stored();
+        writer.database.defers_durability = !may_be_stored;
+        if must_be_stored && may_be_stored {
+            self.write(&state, writer, Durability::Immediate)?;
+            writer.synced = slot;
+        } else if state.weight() > self.buffer_bytes {
             self.write(&state, writer, Durability::None)?;
         } else {
             // The old state goes first, so that it shares no layer.
@@ -251,9 +274,34 @@ impl Store {
     }
 
     /// Replaces the state atomically with a complete copy, if this release can read that.
-    pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
-        check_copy(&self.schema, &State::of(&database)?)?;
-        index_build::update(&self.dir, &self.schema, &mut database, self.cache_bytes)?;
+    pub(super) fn install(
+        &self,
+        mut database: Database,
+        slot: Slot,
+        level: Option<u32>,
+    ) -> io::Result<()> {
+        let unindexed = State::of(&database)?;
+        check_copy(&self.dir, &self.schema, &unindexed, level)?;
+        let indexes = index_build::verified(&self.schema, &unindexed)?;
+        drop(unindexed);
+
+        // A running replica has given up its own tables for this copy, and the quorum may need it.
+        let on_bad_row = |error| {
+            if self.dir.awaits_start() || !self.dir.is_managed() {
+                return Err(error);
+            }
+            self.dir.report_problem(index_update::unusable(&error));
+            Ok(())
+        };
+        self.dir.clear_problem(index_update::PROBLEM);
+        index_build::update(
+            &self.dir,
+            &self.schema,
+            &mut database,
+            indexes,
+            self.cache_bytes,
+            &on_bad_row,
+        )?;
         let copy = State::of(&database)?;
         let duplicates = Duplicates::find(&self.dir, &self.schema, &copy)?;
 

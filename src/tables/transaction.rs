@@ -1,6 +1,5 @@
 //! [`Transaction`]: the writes of commands, which go into the newest layer of a state.
 
-use core::any::Any;
 use core::fmt;
 use core::ops::{Deref, RangeBounds};
 use std::io;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use super::TableApp;
 use super::duplicates::Duplicates;
 use super::key::{AsKey, Key};
+use super::panics::Panics;
 use super::rows::{Change, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals};
 use super::schema::{NewRow, Schema, Table, Value};
 use super::state::State;
@@ -39,6 +39,11 @@ pub struct Transaction {
     undo: Vec<Undo>,
     is_in_attempt: bool,
     pub(super) spill: Option<Spill>,
+    /// The number of commands that have begun.
+    pub(super) commands: u64,
+    pub(super) panics: Panics,
+    /// Whether the state must be durable before anything depends on this slot.
+    pub(super) must_be_stored: bool,
 }
 
 /// What one write replaced.
@@ -97,6 +102,9 @@ impl Transaction {
             undo: Vec::new(),
             is_in_attempt: false,
             spill: None,
+            commands: 0,
+            panics: Panics::default(),
+            must_be_stored: false,
         }
     }
 
@@ -203,28 +211,38 @@ impl Transaction {
         outcome
     }
 
-    /// Runs a command as an [`attempt`](Self::attempt). Returns the reason if it was refused.
+    /// Runs a command as an [`attempt`](Self::attempt). Returns the reason if it was refused or has panicked.
     pub(super) fn run_command<T, E>(
         &mut self,
         command: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<Result<T, E>, String> {
+        self.commands += 1;
         self.is_in_attempt = true;
         let outcome = catch_unwind(AssertUnwindSafe(|| command(self)));
         self.is_in_attempt = false;
 
         // The command may have caught the unwinding.
-        let outcome = match (self.view.refusal.as_mut().and_then(OnceLock::take), outcome) {
-            (Some(reason), _) => Err(reason),
-            (None, Ok(outcome)) => Ok(outcome),
-            (None, Err(panic)) => resume_unwind(panic),
-        };
-
-        if matches!(outcome, Ok(Ok(_))) {
+        let refusal = self.view.refusal.as_mut().and_then(OnceLock::take);
+        if refusal.is_none() && matches!(outcome, Ok(Ok(_))) {
             self.undo.clear();
         } else {
             self.roll_back(0);
         }
-        outcome
+
+        let has_failed = self.failure.get().is_some();
+        let is_panic = self
+            .view
+            .is_panic
+            .as_mut()
+            .filter(|_| !has_failed)
+            .map(|flag| core::mem::take(flag.get_mut()));
+        match (refusal, outcome) {
+            (None, Ok(outcome)) => Ok(outcome),
+            (Some(reason), _) if is_panic == Some(true) => Err(self.record_panic(&reason)),
+            (Some(reason), _) => Err(reason),
+            (None, Err(panic)) if is_panic.is_some() => Err(self.record_panic(panic.as_ref())),
+            (None, Err(panic)) => resume_unwind(panic),
+        }
     }
 
     /// Returns the new state, unless a read or a write has failed.
@@ -257,38 +275,14 @@ impl Transaction {
         self.written |= watchers::bit(position);
     }
 
-    /// Replaces the entries of a row's old content with those of its new one.
-    pub(super) fn update_indexes(&mut self, position: usize, key: &[u8], rows: [Option<&Row>; 2]) {
-        let schema = Arc::clone(&self.schema);
-        let table = &schema.tables[position];
-        if table.indexes.is_empty() {
-            return;
-        }
-
-        // A build sees only the stored row, so this decodes even the one that was just encoded.
-        let rows = rows.map(|row| Some(self.or_unwind(table.decode_row(key, row?))));
-        for index in table.indexes.iter().map(|index| &schema.indexes[*index]) {
-            let entries = |row: &Option<Box<dyn Any>>| match row {
-                Some(row) => self.or_unwind(index.entries(key, &**row)),
-                None => Vec::new(),
-            };
-            let [old, new] = rows.each_ref().map(entries);
-            let lacks = |entries: &[(Bytes, Row)], key: &Bytes| {
-                entries.binary_search_by(|(other, _)| other.cmp(key)).is_err()
-            };
-
-            for (key, _) in old.iter().filter(|(key, _)| lacks(&new, key)) {
-                self.put(index.keys.name, key.clone(), None, None);
-            }
-            for (key, entry) in new.into_iter().filter(|(key, _)| lacks(&old, key)) {
-                self.compare_new_key(&index.keys, &key);
-                self.put(index.keys.name, key, Some(entry), None);
-            }
-        }
-    }
-
-    /// Writes one row of a table, or one entry of an index.
-    fn put(&mut self, table: &'static str, key: Bytes, change: Change, sample: Option<u32>) {
+    /// Writes one row of a table, or one entry of an index. Returns whether the key was present.
+    pub(super) fn put(
+        &mut self,
+        table: &'static str,
+        key: Bytes,
+        change: Change,
+        sample: Option<u32>,
+    ) -> bool {
         let [removed, added] =
             [self.or_unwind(self.state.head(&key)), change.as_ref().map(Row::head)]
                 .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
@@ -302,6 +296,7 @@ impl Transaction {
             let spilled = spill(&mut self.view.state);
             self.or_unwind(spilled);
         }
+        removed.rows > 0
     }
 
     fn roll_back(&mut self, start: usize) {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::database::End;
 use super::index::DeclaredIndex;
 use super::key::{AsKey, Key};
+use super::rows::{IndexSummary, Indexes};
 use super::schema::{NewRow, Schema, Table, Value, starting_with, unsupported};
 use super::transaction::Transaction;
 
@@ -58,7 +59,7 @@ impl Transaction {
         let mut refusals = Vec::new();
         for index in schema.unique_indexes(self.level).filter(|index| index.table == position) {
             let row = self.or_unwind(schema.tables[position].decode_row(&new.key, &new.row));
-            for (entry, content) in self.or_unwind(index.entries(&new.key, &*row)) {
+            for (entry, content) in self.or_fail(index.entries(&new.key, &*row)) {
                 let key = entry.slice(..content.hash as usize);
                 let first = self.state.scan(starting_with(key.to_vec())).next_key(End::Front);
                 if self.or_unwind(first).is_none()
@@ -116,6 +117,33 @@ pub(super) fn list(schema: &Schema) -> impl Iterator<Item = String> {
     constraints(schema).map(|constraint| format!("{LINE_START}{}", serde_json::json!(constraint)))
 }
 
+fn recorded(record: &str) -> Vec<Constraint> {
+    let parse = |line: &str| serde_json::from_str(line.strip_prefix(LINE_START)?).ok();
+    record.lines().filter_map(parse).collect()
+}
+
+/// Refuses a release that derives other keys than the previous one for an index that is unique in both.
+pub(super) fn check_functions_agree(
+    schema: &Schema,
+    record: &str,
+    stored: &Indexes,
+    verified: &Indexes,
+) -> io::Result<()> {
+    for Constraint { index, .. } in recorded(record) {
+        if constraints(schema).any(|own| own.index == index)
+            && stored.get(&index).is_some_and(IndexSummary::is_usable)
+            && !verified.contains_key(&index)
+        {
+            return Err(unsupported(format!(
+                "this release changes the function of the unique index {index:?}, so its replicas would \
+                 accept other writes than those of the previous one; restore the function, end the \
+                 index with `until`, and add another with `unique_from`"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a release that would accept other writes than the previous one, which had this record,
 /// level and tables.
 pub(super) fn check_releases_agree(
@@ -124,8 +152,7 @@ pub(super) fn check_releases_agree(
     level: u32,
     tables: &[&str],
 ) -> io::Result<()> {
-    let parse = |line: &str| serde_json::from_str(line.strip_prefix(LINE_START)?).ok();
-    let earlier: Vec<Constraint> = record.lines().filter_map(parse).collect();
+    let earlier = recorded(record);
     let own: Vec<_> = constraints(schema).collect();
     let shared_level = level.min(schema.level);
 

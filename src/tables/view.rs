@@ -5,7 +5,7 @@
 //! - A failure unwinds the caller's code, and is remembered in case that code catches the unwinding.
 
 use core::fmt;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::BoxFuture;
 
 use super::key::{AsKey, Key};
-use super::migration::Step;
+use super::progress::Step;
 use super::schema::{AnyTable, Declared, Schema, Table, Value};
 use super::state::State;
 use super::watchers::{self, CLOCK, EVERYTHING, TableSet, Watchers};
@@ -30,8 +30,8 @@ pub(super) trait Caller: Send + Sync {
 ///
 /// Its methods may block on the disk, and return no errors, so that a fault of one replica cannot
 /// become a result. They unwind instead, as a panic does. After a failure of the disk, the replica
-/// stops or is rebuilt. If a table is not declared or a row does not fit its type, a read is
-/// rejected, and a command stops the node. A read is also unwound after its timeout.
+/// stops or is rebuilt. A command or a read is rejected if a table is not declared. If a row does
+/// not fit its type, a read is rejected, and a command stops the node. A read is also unwound after its timeout.
 pub struct View {
     pub(super) state: State,
     pub(super) schema: Arc<Schema>,
@@ -47,6 +47,8 @@ pub struct View {
     pub(super) failure: OnceLock<io::Error>,
     /// Why the current command cannot be stored. `None` where that is a failure like any other.
     pub(super) refusal: Option<OnceLock<String>>,
+    /// Whether that refusal counts as a panic. `None` where a panic stops the node.
+    pub(super) is_panic: Option<AtomicBool>,
 }
 
 impl fmt::Debug for View {
@@ -71,6 +73,7 @@ impl View {
             dir,
             failure: OnceLock::new(),
             refusal: None,
+            is_panic: None,
         }
     }
 
@@ -148,12 +151,17 @@ impl View {
     }
 
     pub(super) fn declared<K: Key, V: Value>(&self, table: Table<K, V>) -> &Declared {
-        let table = self.or_unwind(self.schema.find(table));
+        let table = self.or_fail(self.schema.find(table));
         self.note_read(watchers::bit(table.position));
         if table.is_moved {
             self.or_refuse(self.check_is_current(table));
         }
         table
+    }
+
+    /// Returns the number of rows of the table at this position.
+    pub(super) fn rows_of(&self, table: usize) -> u64 {
+        self.state.summary.totals_of(self.schema.tables[table].name).rows
     }
 
     fn note_read(&self, tables: TableSet) {
@@ -189,6 +197,18 @@ impl View {
             resume_unwind(Box::new(reason.clone()));
         }
         None
+    }
+
+    /// Treats a mistake in the app's code as its panic, because other replicas may not make it.
+    pub(super) fn or_fail<T>(&self, result: io::Result<T>) -> T {
+        if let Err(error) = &result
+            && error.kind() == ErrorKind::Unsupported
+            && let Some(is_panic) = &self.is_panic
+        {
+            is_panic.store(true, Ordering::Relaxed);
+            return self.or_refuse(result).expect("this program unwinds");
+        }
+        self.or_unwind(result)
     }
 
     #[cold]

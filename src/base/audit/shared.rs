@@ -1,7 +1,7 @@
 //! Shares the audit between the tasks of a node, shows its findings in health, and keeps them in a
 //! file. See docs/formats/app.md for the layout.
 
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -78,6 +78,8 @@ pub(crate) struct SharedAudit {
     is_diverged: AtomicBool,
     is_unverified: AtomicBool,
     holds_reads: AtomicBool,
+    /// Zero if there is none.
+    unconfirmed_panic: AtomicU64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -117,6 +119,7 @@ impl SharedAudit {
             is_diverged: AtomicBool::new(false),
             is_unverified: AtomicBool::new(false),
             holds_reads: AtomicBool::new(false),
+            unconfirmed_panic: AtomicU64::new(0),
         };
         shared.change(|_| {});
         Arc::new(shared)
@@ -132,6 +135,12 @@ impl SharedAudit {
 
     pub(crate) fn holds_reads(&self) -> bool {
         self.holds_reads.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn unconfirmed_panic(&self) -> Option<Slot> {
+        let slot = self.unconfirmed_panic.load(Ordering::Acquire);
+        (slot > 0).then(|| Slot::new(slot))
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Audit) -> T) -> T {
@@ -186,7 +195,9 @@ impl SharedAudit {
 
     fn copy_answers(&self, audit: &Audit) {
         self.is_diverged.store(audit.standing.is_diverged(), Ordering::Release);
-        self.is_unverified.store(audit.standing.is_unverified(), Ordering::Release);
+        self.is_unverified.store(audit.is_unready(), Ordering::Release);
+        let panic = audit.standing.unconfirmed_panic().map_or(0, Slot::number);
+        self.unconfirmed_panic.store(panic, Ordering::Release);
         self.holds_reads.store(audit.holds_reads(), Ordering::Release);
     }
 

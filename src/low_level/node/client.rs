@@ -18,7 +18,7 @@ use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::low_level::node::raise::target_level;
+use crate::low_level::node::raise::{check_migrations, target_level};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
@@ -363,6 +363,10 @@ impl<M: StateMachine> Client<M> {
     pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
         let peers = self.shared.published(|published| published.levels.clone());
         let level = target_level(level, self.shared.raisable_level(), peers)?;
+        if let Some(migrations) = self.shared.migrations() {
+            self.barrier().await.map_err(RaiseError::Client)?;
+            check_migrations(migrations, level.machine).await?;
+        }
         let result = self.execute_control(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;
         Ok(self.shared.level())

@@ -7,6 +7,7 @@
 //! - It ends rather than skip a slot, and stays ended.
 
 use core::fmt;
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -18,6 +19,9 @@ use crate::low_level::node::applied_stream::{AppliedSlot, AppliedStream};
 use crate::runtime::shared::Shared;
 use crate::types::error::StreamEnd;
 use crate::types::machine::{Batch, StateMachine};
+
+/// How often a stream looks whether a panic has been confirmed.
+const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// A command that the state machine applied. Its slot and index identify it on every replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -66,6 +70,8 @@ pub struct CommandStream<C> {
     slots: AppliedStream<C>,
     /// The rest of the current slot.
     ready: VecDeque<AppliedCommand<C>>,
+    /// That slot, if its outcomes may be those of this replica alone. Rule H22.
+    unconfirmed: Option<Slot>,
     ended: Option<StreamEnd>,
 }
 
@@ -93,8 +99,23 @@ impl<M: StateMachine> Node<M> {
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
         let shared = self.shared();
         let slots = self.applied_from(slot);
-        CommandStream { shared, slots, ready: VecDeque::new(), ended: None }
+        CommandStream { shared, slots, ready: VecDeque::new(), unconfirmed: None, ended: None }
     }
+}
+
+fn is_unconfirmed(shared: &Shared, slot: Slot) -> bool {
+    shared.unconfirmed_panic().is_some_and(|panic| panic <= slot)
+}
+
+/// Fails if the replica is rebuilt instead.
+async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
+    while is_unconfirmed(shared, slot) {
+        if shared.stopped.borrow().is_some() {
+            return Err(StreamEnd::Stopped);
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    shared.unapplied.positions(slot).map(drop)
 }
 
 impl<C: 'static> CommandStream<C> {
@@ -110,6 +131,13 @@ impl<C: 'static> CommandStream<C> {
     /// Cancel safe: no command is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<AppliedCommand<C>, StreamEnd> {
         loop {
+            if let Some(slot) = self.unconfirmed {
+                if let Err(end) = until_confirmed(&self.shared, slot).await {
+                    self.ready.clear();
+                    self.ended = Some(end);
+                }
+                self.unconfirmed = None;
+            }
             if let Some(command) = self.ready.pop_front() {
                 return Ok(command);
             }
@@ -139,6 +167,7 @@ impl<C: 'static> CommandStream<C> {
         }
 
         let (slot, value) = self.slots.next_value().await?;
+        self.unconfirmed = is_unconfirmed(&self.shared, slot).then_some(slot);
         let [omitted, errors] = self.shared.unapplied.positions(slot)?;
         if let AppliedSlot::Batch(batch) = self.slots.decode(slot, &value, &omitted)? {
             let Batch { clock, commands, .. } = batch;

@@ -41,7 +41,8 @@ async fn restore_staged(
 ) -> Result<bool, StartError> {
     let Some(reader) = store.open(meta).map_err(StartError::Storage)? else { return Ok(false) };
     let writing = async {
-        let (_, state) = image::open(image::stream(reader, meta, read_mode), meta).await?;
+        let (head, state) = image::open(image::stream(reader, meta, read_mode), meta).await?;
+        machine.expect_image_at(head.level.machine);
         overwrite(machine, meta.slot, state).await
     };
     if let Err(error) = writing.await {

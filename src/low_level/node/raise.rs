@@ -1,9 +1,14 @@
 //! Decides to which level the log can be raised.
 
+use std::io;
+use std::sync::Arc;
+
 use paxos_core::ids::ReplicaId;
 use paxos_core::value::Level;
 
+use crate::base::blocking::spawn_blocking;
 use crate::types::error::RaiseError;
+use crate::types::machine::migrations::Migrations;
 
 /// Returns the level to raise the log to: `wanted` for the state machine, and for the library the
 /// highest that all members support. Rule U1.
@@ -30,6 +35,18 @@ pub(crate) fn target_level(
     } else {
         Err(RaiseError::Members(lacking))
     }
+}
+
+/// Refuses a raise that could skip a migration.
+pub(super) async fn check_migrations(
+    migrations: Arc<dyn Migrations>,
+    level: u32,
+) -> Result<(), RaiseError> {
+    let checked = spawn_blocking(move || migrations.check_raise(level)).await;
+    checked
+        .map_err(io::Error::from)
+        .flatten()
+        .map_err(|error| RaiseError::Migration(error.to_string()))
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::Superseded) => 5,
         ClientError::Rejected(Rejection::TimedOut) => 6,
         ClientError::Rejected(Rejection::Stopped) => 7,
-        ClientError::Rejected(Rejection::Codec(_)) => 8,
+        ClientError::Rejected(Rejection::Codec(_) | Rejection::Panicked(_)) => 8,
         ClientError::Rejected(Rejection::Answer(_)) => 9,
         // All but the first arise only in the client.
         ClientError::Rejected(
@@ -363,6 +363,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         }
         ClientError::Rejected(
             Rejection::Codec(message)
+            | Rejection::Panicked(message)
             | Rejection::Answer(message)
             | Rejection::GroupRefused(message),
         ) => {

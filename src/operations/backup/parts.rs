@@ -117,7 +117,8 @@ impl<S: Sink> Sink for WithoutState<'_, S> {
 pub(crate) async fn load(dir: PathBuf, machine: &mut impl StateMachine) -> io::Result<()> {
     // `restore` is atomic, so any other state is from an earlier call.
     if machine.applied() == Slot::ZERO {
-        let (slot, state) = open_state(dir.clone(), machine.level()).await?;
+        let (slot, level, state) = open_state(dir.clone(), machine.level()).await?;
+        machine.expect_image_at(level);
         machine.restore(slot, state).await.map_err(io::Error::other)?;
     }
     if let Some(sync) = machine.sync_state(machine.applied()) {
@@ -131,7 +132,8 @@ pub(crate) async fn load(dir: PathBuf, machine: &mut impl StateMachine) -> io::R
     spawn_blocking(remove).await?
 }
 
-async fn open_state(dir: PathBuf, level: u32) -> io::Result<(Slot, SnapshotStream)> {
+/// Returns the slot, the level and the image, if a release of this level can run on them.
+async fn open_state(dir: PathBuf, level: u32) -> io::Result<(Slot, u32, SnapshotStream)> {
     let opening = spawn_blocking(move || {
         // With room for both, an interrupted start can be repeated.
         let is_short = fs::space(&dir).is_ok_and(|space| space.free_bytes / 2 < bytes_in(&dir));
@@ -143,5 +145,5 @@ async fn open_state(dir: PathBuf, level: u32) -> io::Result<(Slot, SnapshotStrea
     let bytes = image::stream(Box::new(reader), &meta, ReadMode::BlockingPool);
     let (head, state) = image::open(bytes, &meta).await.map_err(io::Error::other)?;
     head.check_level(level).map_err(io::Error::other)?;
-    Ok((meta.slot, state))
+    Ok((meta.slot, head.level.machine, state))
 }

@@ -130,11 +130,12 @@ impl Driver {
         if self.intake.requests.is_empty() && self.approvals.is_empty() {
             return;
         }
-        // Rule H18.
-        if self.shared.is_unverified() && !self.shared.refuses_requests() {
+        // Rules H18 and H22.
+        let is_waiting = self.shared.is_unverified() || self.shared.unconfirmed_panic().is_some();
+        if is_waiting && !self.shared.refuses_requests() {
             return self.hold_arrived();
         }
-        let checker = self.shared.checker.get().filter(|_| !self.shared.is_unverified()).cloned();
+        let checker = self.shared.checker.get().filter(|_| !is_waiting).cloned();
         let Some(checker) = checker else {
             self.intake.requests.splice(..0, self.approvals.drain());
             return;

@@ -1,5 +1,5 @@
 //! Has the leader propose what the state wants: the commands of timers, and the steps of migrations.
-//! Rules W1 to W4.
+//! Rules W1 to W5.
 //!
 //! # Invariants
 //!
@@ -17,15 +17,15 @@ use paxos_core::port::DiskSpace;
 use paxos_core::trace::Event;
 use paxos_core::value::Command;
 
-use crate::base::migration_step::{self, SCHEDULER};
+use crate::base::migration_step::{self, Decision, MigrationStep, Peer, SCHEDULER, ScheduledStep};
 use crate::base::problem::Problem;
 use crate::runtime::driver::Driver;
-use crate::runtime::driver::upgrade::MIGRATIONS;
 use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
 use crate::runtime::shared::Closing;
 use crate::types::error::Rejection;
 
 const STUCK: &str = "timer_stuck";
+const WAITING: &str = "migration_waiting";
 const LATE: &str = "timer_late";
 /// Health reports timers that have been this late for this long.
 const LATE_REPORTED: Duration = Duration::from_secs(10);
@@ -38,7 +38,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Health reports a timer whose pause has grown to this.
 const PAUSE_REPORTED: Duration = Duration::from_secs(1);
-const BLOCKED_STEP_PAUSE: Duration = Duration::from_secs(5);
 /// The longest wait before the clock is read again, in case it has jumped.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
@@ -54,6 +53,8 @@ pub(super) struct Scheduler {
     step_slot: Slot,
     next_timer_at: Time,
     last_step_at: Option<Time>,
+    /// The last decision about a step, which health shows.
+    decision: Option<Decision>,
     /// The last timer that was proposed or rejected.
     last: Option<Attempt>,
     /// Since when each timer has been late by [`LATE_REPORTED`] or more.
@@ -107,6 +108,10 @@ impl Scheduler {
 
 impl Driver {
     pub(super) fn on_schedule(&mut self, schedule: Schedule) {
+        if schedule.step.is_none() {
+            self.report_decision(None);
+        }
+
         let scheduler = &mut self.scheduler;
         let had_errors = core::mem::replace(&mut scheduler.schedule, schedule).timer_errors > 0;
         let has_ended = |last: &mut Attempt| {
@@ -135,6 +140,7 @@ impl Driver {
         if !self.leads {
             self.scheduler.timer_slot = Slot::ZERO;
             self.scheduler.step_slot = Slot::ZERO;
+            self.report_decision(None);
             self.end_lateness();
             if self.scheduler.last.take().is_some() {
                 self.shared.problems.clear(STUCK);
@@ -158,6 +164,7 @@ impl Driver {
         let shared = &self.shared;
         let is_in_doubt = shared.is_diverged()
             || shared.is_unverified()
+            || shared.unconfirmed_panic().is_some()
             || shared.replay_objection().is_some()
             || shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed);
 
@@ -168,20 +175,55 @@ impl Driver {
             && self.disk_space != DiskSpace::Full
     }
 
+    fn report_decision(&mut self, decision: Option<Decision>) {
+        if core::mem::replace(&mut self.scheduler.decision, decision) == decision {
+            return;
+        }
+        let (cause, remedy) = match decision {
+            None | Some(Decision::Advance | Decision::Pause) => {
+                return self.shared.problems.clear(WAITING);
+            }
+            Some(Decision::WaitForRollout(id)) => (
+                format!(
+                    "a migration waits, because {id} runs another build, whose function may differ"
+                ),
+                "finish the rollout, so that all members run the same executable",
+            ),
+            Some(Decision::WaitForReturn(id)) => (
+                format!("a migration waits for {id}, which may return with another build"),
+                "start that member, or remove it",
+            ),
+        };
+        self.shared.problems.report_expected(Problem::warning(WAITING, cause, remedy));
+    }
+
+    fn due_step(&mut self, wanted: &ScheduledStep, now: Time) -> Option<MigrationStep> {
+        let peers = self.replica.peers().iter();
+        let peers = peers.map(|&id| Peer {
+            id,
+            build: self.releases.build(id),
+            is_heard: self.replica.hears(id),
+        });
+        let decision = wanted.decide(&peers.collect::<Vec<_>>());
+        self.report_decision(Some(decision));
+
+        match decision {
+            Decision::WaitForRollout(_) | Decision::WaitForReturn(_) => None,
+            Decision::Pause => Some(MigrationStep { rows: 0, ..wanted.step }),
+            Decision::Advance => {
+                let delay = wanted.delay?;
+                let is_early = self.scheduler.last_step_at.is_some_and(|at| now.since(at) < delay);
+                let lacks_room = wanted.adds_data && self.shared.shortage().is_some();
+                (!is_early && !lacks_room).then_some(wanted.step)
+            }
+        }
+    }
+
     fn propose_migration_step(&mut self, now: Time) {
-        let Some(step) = self.scheduler.schedule.step else { return };
-        let pause = if step.is_blocked { BLOCKED_STEP_PAUSE } else { Duration::ZERO };
-        let is_paused = self.scheduler.last_step_at.is_some_and(|at| now.since(at) < pause);
-        let lacks_room = step.adds_data && self.shared.shortage().is_some();
-
-        // Such a member can have the level only by the program's mistake, and would skip the step.
-        let has_old_member =
-            self.replica.peers().iter().any(|peer| self.releases.omits(*peer, MIGRATIONS));
-
-        let slot =
-            self.replica.next_slot().filter(|_| !is_paused && !lacks_room && !has_old_member);
-        match slot.map(|slot| {
-            self.propose_own(migration_step::encode(step.rows, slot), LogClock::default(), now)
+        let Some(wanted) = self.scheduler.schedule.step else { return };
+        let due = self.due_step(&wanted, now).zip(self.replica.next_slot());
+        match due.map(|(step, slot)| {
+            self.propose_own(migration_step::encode(step, slot), LogClock::default(), now)
         }) {
             Some(Ok(slot)) => {
                 self.scheduler.step_slot = slot;

@@ -15,6 +15,7 @@ use paxos_core::port::Lane;
 use paxos_core::value::Level;
 
 use crate::base::audit::Subject;
+use crate::base::migration_step::Build;
 use crate::runtime::driver::Driver;
 use crate::runtime::wire::frame::HostFrame;
 use crate::runtime::wire::switch_frame::{MULTI_GROUP, STRETCHES};
@@ -34,7 +35,7 @@ pub(crate) const FITNESS: u64 = 1 << 20;
 /// The node understands requests for streamed copies, and may run on an incomplete state.
 pub(crate) const STREAMS: u64 = 1 << 23;
 /// The node applies the steps of migrations.
-pub(crate) const MIGRATIONS: u64 = 1 << 30;
+const MIGRATIONS: u64 = 1 << 30;
 /// All optional features of this release.
 const FEATURES: u64 =
     DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS | STREAMS | MIGRATIONS;
@@ -48,6 +49,8 @@ pub(crate) const EVIDENCE: u64 = 1 << 17;
 pub(crate) const TABLE_AUDITS: u64 = 1 << 26;
 /// The node sends and weighs the pasts of audited states.
 pub(crate) const PASTS: u64 = 1 << 27;
+/// The bits from this one on hold the [`Build`] of a node that lists migrations.
+const BUILD_SHIFT: u32 = 32;
 /// The backoff between announcements grows to this many election timeouts.
 const BACKOFF_MAX: u32 = 64;
 
@@ -99,6 +102,10 @@ impl Releases {
     /// Returns whether the peer has announced features without this one.
     pub(super) fn omits(&self, peer: ReplicaId, feature: u64) -> bool {
         self.announcements.contains_key(&peer) && !self.knows(peer, feature)
+    }
+
+    pub(super) fn build(&self, peer: ReplicaId) -> Option<Build> {
+        Some(Build((self.announcements.get(&peer)?.features >> BUILD_SHIFT) as u32))
     }
 
     /// Returns the log level that each peer announced, if any.
@@ -184,6 +191,8 @@ impl Driver {
                 Some(Subject::Tables) => TABLE_AUDITS | PASTS,
                 None => 0,
             };
+        let build = self.shared.migrations().map_or(Build::NONE, |migrations| migrations.build());
+        let features = features | u64::from(build.0) << BUILD_SHIFT;
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);

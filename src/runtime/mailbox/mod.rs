@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 
 use self::copies::{CopyEvent, CopyJob};
 use crate::base::audit::Inspected;
+use crate::base::migration_step::ScheduledStep;
 use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::snapshot::frame::Name;
@@ -100,15 +101,6 @@ pub(crate) struct Schedule {
     /// The number of commands of timers that have returned an error, in a row.
     pub(crate) timer_errors: u32,
     pub(crate) step: Option<ScheduledStep>,
-}
-
-/// The next step of a migration.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct ScheduledStep {
-    pub(crate) rows: u16,
-    pub(crate) adds_data: bool,
-    /// Whether the last one has stopped at a row.
-    pub(crate) is_blocked: bool,
 }
 
 /// The timer of the state after `slot`.

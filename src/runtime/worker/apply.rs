@@ -7,7 +7,8 @@
 //! - Slots are applied in order, once per incarnation. Slots that the state machine already
 //!   includes are skipped, and a snapshot is restored at its place in that order.
 //! - An undecodable command or a panic of the state machine, except in a query, stops the node
-//!   before anything else is applied, unless new tables get a peer's copy of a later slot.
+//!   before anything else is applied, unless new tables get a peer's copy of a later slot. Audited
+//!   tables catch the panics of their commands themselves.
 //! - A client gets its reply only after the state machine has returned.
 //! - Requests time out even while the state machine is working, as long as it yields.
 
@@ -25,6 +26,7 @@ mod rerun;
 mod schedule;
 mod sync;
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -81,6 +83,8 @@ pub(crate) struct Applier<M: StateMachine> {
     events_tx: mpsc::UnboundedSender<WorkerEvent>,
     /// The session requests answered in the current batch.
     finished: Vec<RequestPosition>,
+    /// The outcomes that wait for the confirmation of a panic, oldest first. Present during that wait.
+    held: Option<VecDeque<replies::Held<M::Reply>>>,
     /// Present if the node takes part in audits.
     auditee: Option<Box<Auditee<M>>>,
     /// The slot of the record that the replay is checked against, or zero.
@@ -107,6 +111,7 @@ impl<M: StateMachine> Applier<M> {
         let included = *inbox.shared.included.get_or_init(|| machine.applied());
 
         inbox.shared.set_level(session_state.level);
+        inbox.shared.set_migrations(machine.migration_access());
         let known = Level { machine: machine.level(), ..inbox.shared.known };
         let dedup =
             Dedup::new(session_state, known, codec.nesting_max(), Arc::clone(&inbox.shared.meters));
@@ -127,6 +132,7 @@ impl<M: StateMachine> Applier<M> {
             inbox,
             events_tx,
             finished: Vec::new(),
+            held: None,
             auditee: None,
             recorded_slot: Slot::ZERO,
             schedule: Schedule::default(),
@@ -161,6 +167,9 @@ impl<M: StateMachine> Applier<M> {
             // A sync may have ended during a query.
             if self.inbox.work.is_empty() {
                 self.inbox.listen().await;
+            }
+            if self.held.is_some() {
+                self.release_confirmed();
             }
             let applied = match self.apply_all().await {
                 Ok(()) if self.inbox.shared.is_damaged() => Box::pin(self.replace_machine()).await,
@@ -251,7 +260,13 @@ impl<M: StateMachine> Applier<M> {
             observer(slot, self.dedup.table());
         }
 
-        self.inbox.waiters.settle(slot);
+        if self.held.is_some() || self.inbox.shared.unconfirmed_panic().is_some() {
+            self.release_confirmed();
+            // The driver asks for the comparison.
+            self.inbox.shared.wake();
+        } else {
+            self.inbox.waiters.settle(slot);
+        }
         if slot == self.recorded_slot {
             Box::pin(self.check_replay()).await;
         }
@@ -330,8 +345,8 @@ impl<M: StateMachine> Applier<M> {
             return Ok(());
         }
 
-        if let Some(rows) = migration_step::decode(batch) {
-            return Box::pin(self.apply_step(slot, batch.clock(), rows)).await;
+        if let Some(step) = migration_step::decode(batch) {
+            return Box::pin(self.apply_step(slot, batch.clock(), step)).await;
         }
 
         let mut commands = Vec::with_capacity(batch.commands().len());

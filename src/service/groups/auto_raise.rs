@@ -4,11 +4,14 @@ use core::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::base::problem::Problem;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::Client;
 use crate::runtime::shared::Shared;
+use crate::types::error::RaiseError;
 use crate::types::machine::StateMachine;
 
+const REFUSED: &str = "raise_refused";
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Spawns a task that ends when the log has this release's level, or the node stops.
@@ -38,7 +41,12 @@ async fn raise_when_supported<M: StateMachine>(client: &Client<M>, shared: &Shar
             && let Err(error) = client.raise(wanted.machine).await
         {
             tracing::debug!(%error, "cannot raise the level yet");
+            if let RaiseError::Migration(cause) = error {
+                let remedy = "do that; the level stays as it is until then";
+                shared.problems.report(Problem::warning(REFUSED, cause, remedy));
+            }
         }
         sleep(POLL_PAUSE).await;
     }
+    shared.problems.clear(REFUSED);
 }

@@ -14,7 +14,7 @@ use crate::low_level::node::Node;
 use crate::low_level::remote::client::session::random_id;
 use crate::service::groups::GroupError;
 use crate::service::leading::{self, LeaderTask, Leading};
-use crate::types::error::{ClientError, Rejection};
+use crate::types::error::{ClientError, PANIC_TAG, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::{Applied, Delivery, SessionRequest};
 
@@ -239,7 +239,10 @@ impl<T: GroupType> Group<T> {
     fn response(
         applied: Applied<<T::Machine as StateMachine>::Reply>,
     ) -> Result<Applied<T::Response>, ClientError> {
-        let refused = |reason| ClientError::Rejected(Rejection::Codec(reason));
+        let refused = |reason: String| {
+            let panic = reason.strip_prefix(PANIC_TAG).map(str::to_owned);
+            ClientError::Rejected(panic.map_or(Rejection::Codec(reason), Rejection::Panicked))
+        };
         Ok(Applied { slot: applied.slot, reply: T::response(applied.reply).map_err(refused)? })
     }
 

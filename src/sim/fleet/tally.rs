@@ -83,6 +83,7 @@ pub(super) fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::Diverged => "diverged",
             Rejection::Stopped => "node stopped before",
             Rejection::Codec(_) => "codec",
+            Rejection::Panicked(_) => "panicked",
             Rejection::UnknownGroup
             | Rejection::RetiredGroup
             | Rejection::GroupRefused(_)

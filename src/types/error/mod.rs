@@ -96,6 +96,10 @@ pub enum Rejection {
     /// the codec's message.
     #[error("the codec refused the request: {0}")]
     Codec(String),
+    /// The code of a `TableApp` has panicked in this command on a majority of the voters, which have
+    /// undone it. Holds the place and the message.
+    #[error("the command changed nothing, because it panicked {0}")]
+    Panicked(String),
     /// A remote client could not connect to any node in time.
     #[error("no node was reached in time")]
     Unreachable,
@@ -662,7 +666,15 @@ pub enum RaiseError {
     /// [`crate::Client::level`].
     #[error("{0}")]
     Client(#[source] ClientError),
+    /// The raise could skip a migration of tables, or take another for it. Holds the reason, and
+    /// the release to run.
+    #[error("{0}")]
+    Migration(String),
 }
+
+/// Begins the reason for a panic in a reply of tables, whose released format has only a text.
+#[cfg(feature = "service")]
+pub(crate) const PANIC_TAG: &str = "panicked ";
 
 fn levels(members: &[(ReplicaId, Option<Level>)]) -> String {
     members.iter().fold(String::new(), |mut text, (member, known)| {

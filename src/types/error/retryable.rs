@@ -41,6 +41,7 @@ impl Rejection {
             Self::TooLarge { .. }
             | Self::Stopped
             | Self::Codec(_)
+            | Self::Panicked(_)
             | Self::Answer(_)
             | Self::SessionUnknown
             | Self::StaleRequest
@@ -126,7 +127,7 @@ impl RaiseError {
     /// in the way have not announced their level yet, or the command was rejected temporarily.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::NotKnown { .. } => false,
+            Self::NotKnown { .. } | Self::Migration(_) => false,
             Self::Members(members) => members.iter().all(|(_, level)| level.is_none()),
             Self::Client(error) => error.is_retryable(),
         }

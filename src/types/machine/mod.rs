@@ -5,6 +5,7 @@
 
 pub(crate) mod catalog;
 pub(crate) mod files;
+pub(crate) mod migrations;
 
 use core::fmt;
 use core::future::poll_fn;
@@ -20,6 +21,10 @@ use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::files::StateFiles;
+#[doc(hidden)]
+pub use self::migrations::MigrationStatus;
+use self::migrations::Migrations;
+use crate::base::migration_step::MigrationStep;
 
 /// A serialized state, in chunks of any size.
 pub type SnapshotStream = BoxStream<'static, std::io::Result<Bytes>>;
@@ -270,13 +275,23 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Takes a step over this many rows, as the content of a slot.
+    /// Returns `None` if this release lists no migration.
+    #[doc(hidden)]
+    fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
+        None
+    }
+
+    /// Gives the level of the image that is restored next.
+    #[doc(hidden)]
+    fn expect_image_at(&mut self, _level: u32) {}
+
+    /// Takes a step, as the content of a slot.
     #[doc(hidden)]
     fn apply_migration_step(
         &mut self,
         _slot: Slot,
         _clock: LogClock,
-        _rows: u16,
+        _step: MigrationStep,
     ) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -384,18 +399,6 @@ pub trait StateMachine: Send + Sync + 'static {
     ) -> Result<(), SnapshotError> {
         self.restore(slot, from).await
     }
-}
-
-/// A migration that has not ended.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct MigrationStatus {
-    pub(crate) progress: String,
-    /// The number of rows for the next step.
-    pub(crate) step_rows: u16,
-    pub(crate) adds_data: bool,
-    /// Why the last step has stopped at a row.
-    pub(crate) obstacle: Option<String>,
 }
 
 /// Answers several queries from one state, and ends when none of their callers waits.

@@ -134,7 +134,8 @@ async fn copy(from: &Tables<Notes>, dir: impl AsRef<Path>, release: Release) -> 
 }
 
 pub(super) async fn step(tables: &mut Tables<impl TableApp>, rows: u16) {
-    tables.apply_migration_step(tables.applied().next(), LogClock::default(), rows).await;
+    let step = tables.pending_migration().map_or(rows.into(), |status| status.step(rows));
+    tables.apply_migration_step(tables.applied().next(), LogClock::default(), step).await;
 }
 
 /// A few are longer than the keys that the file stores in another way, and than a page.

@@ -97,13 +97,33 @@ fn is_chosen(report: &Report) -> bool {
     report.evidence.is_some_and(|evidence| evidence.is_chosen)
 }
 
+fn are_most_voters(group: &impl Group, ids: impl Iterator<Item = ReplicaId>) -> bool {
+    let is_voter = |id: &ReplicaId| group.is_voter(*id);
+    ids.filter(is_voter).count() * 2 > group.members().filter(is_voter).count()
+}
+
 impl Check {
     fn verdict(&self, group: &impl Group, subject: Subject, may_guess: bool) -> Verdict {
         let is_absent = |id: &ReplicaId| !self.reports.contains_key(id) && group.is_voter(*id);
         let absent = group.members().filter(is_absent).count();
         let members = group.members().count();
         let leader = group.id();
-        Verdict::of(&self.reports, Electorate { subject, members, absent, leader, may_guess })
+        let mut verdict =
+            Verdict::of(&self.reports, Electorate { subject, members, absent, leader, may_guess });
+
+        // The service waits for this confirmation, so an absent learner must not prevent it.
+        let kept = || verdict.kept.iter().map(|(id, _)| *id);
+        let ends_wait =
+            kept().any(|id| self.reports[&id].has_panicked) && are_most_voters(group, kept());
+        verdict.has_majority |= ends_wait;
+        verdict
+    }
+
+    /// Returns whether most voters have stopped serving after a panic, until this check ends.
+    fn holds_up_service(&self, group: &impl Group) -> bool {
+        let waiting =
+            self.reports.iter().filter(|(_, own)| own.has_panicked && own.served_through() > 0);
+        are_most_voters(group, waiting.map(|(id, _)| *id))
     }
 
     /// Tells the kept tables that may be waiting for a comparison to serve. Rule H18.
@@ -246,8 +266,11 @@ impl Auditor {
             | Step::Collecting(Check { depth: Depth::Replay, .. }) => true,
             Step::Collecting(_) if self.asked.get(&from) != Some(&origin) => true,
             Step::Collecting(check) => match check.reports.get(&from) {
-                // An operator may have chosen the state since.
-                Some(report) => report.is_diverged && !is_chosen(report),
+                // An operator may have chosen the state since, or a command may have panicked.
+                Some(report) if report.is_diverged => !is_chosen(report),
+                Some(report) => {
+                    report.was_confirmed && !report.has_panicked && applied > check.slot
+                }
                 // A copy may have taken it past the check.
                 None => applied >= check.slot,
             },
@@ -283,8 +306,10 @@ impl Auditor {
 
     /// Returns how long a check waits for the report of a running replica.
     fn patience(&self, group: &impl Group, check: &Check) -> Duration {
-        if check.reports.values().any(|report| report.is_diverged && is_chosen(report)) {
-            // That replica may need a snapshot of the chosen state.
+        // That replica may need a snapshot of the chosen state.
+        let has_choice =
+            check.reports.values().any(|report| report.is_diverged && is_chosen(report));
+        if has_choice || check.holds_up_service(group) {
             ABSENCE_GRACE
         } else if check.depth == Depth::Replay {
             self.peer_timeout(group) * REPLAY_PATIENCE

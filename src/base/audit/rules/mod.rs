@@ -11,6 +11,7 @@ mod auditor;
 mod budget;
 mod digests;
 mod marker;
+mod panics;
 mod past;
 mod report;
 mod standing;
@@ -27,6 +28,7 @@ pub(crate) use self::auditor::Proposal;
 pub(crate) use self::budget::Budget;
 pub(crate) use self::digests::{Comparison, Mismatch, Outcome};
 pub(crate) use self::marker::{Action, Marker};
+use self::panics::PanicWait;
 pub(crate) use self::past::Past;
 pub(crate) use self::report::{
     AuditFrame, Evidence, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
@@ -137,6 +139,7 @@ pub(crate) struct Audit {
     pub(crate) standing: Standing,
     auditor: Auditor,
     wait: Option<Wait>,
+    panic_wait: Option<PanicWait>,
     /// This replica's report, until it knows the leader and its release.
     unsent: Option<(Slot, Box<Report>)>,
     outputs: Vec<Output>,
@@ -146,7 +149,7 @@ impl Audit {
     /// With `may_guess`, this replica as a leader chooses a state where it would otherwise wait.
     pub(crate) fn new(standing: Standing, cpu: Budget, may_guess: bool) -> Self {
         let auditor = Auditor::new(standing.subject(), cpu, may_guess);
-        Self { standing, auditor, wait: None, unsent: None, outputs: Vec::new() }
+        Self { standing, auditor, wait: None, panic_wait: None, unsent: None, outputs: Vec::new() }
     }
 
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
@@ -182,7 +185,7 @@ impl Audit {
         slot: Slot,
         frame: AuditFrame,
     ) {
-        let was_unverified = self.standing.is_unverified();
+        let before = (self.standing.is_unverified(), self.standing.unconfirmed_panic());
         match frame {
             AuditFrame::Report(_)
             | AuditFrame::ReportWithEvidence(..)
@@ -199,7 +202,7 @@ impl Audit {
             AuditFrame::Verified | AuditFrame::Turn(_) => {}
         }
 
-        if was_unverified && !self.standing.is_unverified() {
+        if before != (self.standing.is_unverified(), self.standing.unconfirmed_panic()) {
             self.outputs.push(Output::ResumeRequests);
         }
     }
@@ -249,6 +252,7 @@ impl Audit {
     pub(crate) fn tick(&mut self, group: &impl Group, now: Time) -> Option<Proposal> {
         self.send_report(group);
         self.tend_verification(group, now);
+        self.tend_panic(group, now);
         if !group.leads() {
             self.auditor.stand_down();
             return None;

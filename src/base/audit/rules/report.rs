@@ -145,6 +145,9 @@ pub(crate) struct Report {
     /// Whether the replica has applied no command since its last confirmation.
     #[serde(skip)]
     pub(crate) is_idle: bool,
+    /// Whether a command has panicked, and the replica has answered nothing since.
+    #[serde(skip)]
+    pub(crate) has_panicked: bool,
     /// Whether an earlier incarnation was suspended, and no verdict has followed. It is not sent.
     #[serde(skip)]
     pub(crate) started_suspended: bool,
@@ -202,8 +205,8 @@ pub(crate) enum AuditFrame {
     ReportOfTables(Box<Report>, Box<Evidence>, u64),
     /// The receiver's tables may serve.
     Verified,
-    /// With the report's `past`, `is_outranked` and `is_idle`.
-    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, bool, bool),
+    /// With the report's `past`, `is_outranked`, `is_idle` and `has_panicked`.
+    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, [bool; 3]),
     /// Like `Confirmed`, with the receiver's new past.
     ConfirmedWithPast(Past),
     /// The past that the receiver has once this check has repaired it.
@@ -222,7 +225,7 @@ impl AuditFrame {
     pub(super) fn of_report(mut report: Box<Report>, subject: Subject, version: Version) -> Self {
         let evidence = Box::new(report.evidence.unwrap_or_default());
         let past = report.past.take();
-        let Report { is_outranked, is_idle, .. } = *report;
+        let Report { is_outranked, is_idle, has_panicked, .. } = *report;
         // Release 0.1.5 counts the other party to a dispute as serving, so a restart must not lose it.
         let served_through = match report.served_through() {
             1.. if report.started_suspended => Report::SERVING,
@@ -230,7 +233,7 @@ impl AuditFrame {
         };
         match (version, subject) {
             (Version::Pasts, _) => {
-                Self::ReportWithPast(report, evidence, past, is_outranked, is_idle)
+                Self::ReportWithPast(report, evidence, past, [is_outranked, is_idle, has_panicked])
             }
             (Version::Evidence, Subject::Tables) => {
                 Self::ReportOfTables(report, evidence, served_through)
@@ -252,8 +255,15 @@ impl AuditFrame {
                 let was_confirmed = served_through == Report::SERVING && is_credible;
                 Some(Report { evidence: Some(*evidence), was_confirmed, ..*report })
             }
-            Self::ReportWithPast(report, evidence, past, is_outranked, is_idle) => {
-                Some(Report { evidence: Some(*evidence), past, is_outranked, is_idle, ..*report })
+            Self::ReportWithPast(report, evidence, past, [is_outranked, is_idle, has_panicked]) => {
+                Some(Report {
+                    evidence: Some(*evidence),
+                    past,
+                    is_outranked,
+                    is_idle,
+                    has_panicked,
+                    ..*report
+                })
             }
             Self::Confirmed
             | Self::ConfirmedWithPast(_)
@@ -331,12 +341,11 @@ mod tests {
                 Box::new(report),
                 Box::new(evidence),
                 Some(past),
-                true,
-                false,
+                [true, false, true],
             )
         };
         let bytes = with_past(Report::default(), past.clone()).encode();
-        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1, 0]);
+        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1, 0, 1]);
         assert_eq!(AuditFrame::ConfirmedWithPast(past.clone()).encode(), [8, 1, 2, 9]);
         assert_eq!(AuditFrame::PastOfSource(Some(past.clone())).encode(), [9, 1, 1, 2, 9]);
 

@@ -126,6 +126,8 @@ struct Answer {
     /// The peers that ran when the report was made.
     peers: Vec<(ReplicaId, Incarnation)>,
     has_dropped_field: bool,
+    /// The first slot after the check in which a command has panicked.
+    later_panic: Option<Slot>,
     /// Whether an operator's choice outlasts a verdict that keeps the state.
     keeps_choice: bool,
 }
@@ -150,6 +152,10 @@ pub(crate) struct Standing {
     /// The last command of the state that this incarnation last heard confirmed.
     confirmed_command: Option<Slot>,
     is_unverified: bool,
+    /// The first slot in which a command has panicked since the last confirmed check.
+    unconfirmed_panic: Option<Slot>,
+    /// The last slot whose commands another program may have answered before this start.
+    foreign_through: Slot,
     started_suspended: bool,
     answer: Option<Answer>,
     impasse: Option<Impasse>,
@@ -200,6 +206,29 @@ impl Standing {
         };
     }
 
+    /// Takes the last slot that was committed at the start, after any [`Standing::on_record_found`].
+    pub(crate) fn on_log_found(&mut self, committed: Slot, has_record: bool) {
+        if self.is_upgraded || !has_record {
+            self.foreign_through = committed;
+        }
+    }
+
+    /// Notes that a command in `slot` has panicked, and was undone. Rules H22 and H23.
+    pub(crate) fn on_panic(&mut self, slot: Slot) {
+        if slot <= self.foreign_through && self.replay_objection().is_none() {
+            self.replay = Replay::Changed { slot, field: "a command that now panics".to_owned() };
+        }
+        self.unconfirmed_panic.get_or_insert(slot);
+        if let Some(answer) = &mut self.answer {
+            answer.later_panic.get_or_insert(slot);
+        }
+    }
+
+    /// Returns the slot from which no reply may leave. Rule H22.
+    pub(crate) fn unconfirmed_panic(&self) -> Option<Slot> {
+        self.unconfirmed_panic
+    }
+
     pub(crate) fn subject(&self) -> Subject {
         self.subject
     }
@@ -233,7 +262,8 @@ impl Standing {
 
     /// Returns whether the state serves, or is only suspended.
     pub(crate) fn may_be_recorded(&self) -> bool {
-        !self.is_unverified && !self.has_lost() && !self.has_changed_replay()
+        let is_compared = !self.is_unverified && self.unconfirmed_panic.is_none();
+        is_compared && !self.has_lost() && !self.has_changed_replay()
     }
 
     /// Returns the slot of the record that the replay has yet to reach.
@@ -375,6 +405,7 @@ impl Standing {
             past: self.past.clone(),
             is_outranked,
             is_idle: self.confirmed_command == Some(last_command),
+            has_panicked: self.unconfirmed_panic.is_some(),
             started_suspended: self.started_suspended,
         }
     }
@@ -489,6 +520,7 @@ impl Standing {
         }
         self.restored = slot;
         self.answer = None;
+        self.unconfirmed_panic = None;
         self.is_confirmed = false;
         self.confirmed_command = None;
         self.is_unverified = self.subject == Subject::Tables;
@@ -518,6 +550,7 @@ impl Standing {
             return;
         };
         answer.keeps_choice = false;
+        self.unconfirmed_panic = answer.later_panic;
         self.confirmed_command = Some(answer.last_command);
         self.is_confirmed = true;
         self.set_past(past);

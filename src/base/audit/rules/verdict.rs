@@ -48,7 +48,7 @@ pub(crate) struct Verdict {
     /// In order of preference, each with the change to its standing.
     pub(crate) kept: Vec<(ReplicaId, Option<Action>)>,
     pub(crate) losers: Vec<Loser>,
-    /// Whether more than half of all members are kept.
+    /// Whether more than half of all members are kept, or after a panic, of the voters.
     pub(crate) has_majority: bool,
     /// Why no state is kept, if that takes an operator or an absent voter to change.
     pub(crate) impasse: Option<Impasse>,
@@ -62,7 +62,7 @@ struct Candidate<'a> {
     state: &'a Fingerprint,
     /// The number of reports that do not differ from this one.
     support: usize,
-    /// Whether a state that differs has a confirmation that this one lacks.
+    /// Whether a state that differs has a confirmation or an answered command that this one lacks.
     is_outranked: bool,
     is_lossy: bool,
     evidence: Evidence,
@@ -119,6 +119,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
     }
     mark_unchecked_replays(&mut candidates);
     mark_outranked(&mut candidates);
+    mark_unshared_panics(&mut candidates);
 
     candidates.sort_by_key(|candidate| {
         let Candidate { id, report, is_lossy, has_lost, is_changed, is_outranked, .. } = *candidate;
@@ -156,6 +157,26 @@ fn mark_outranked(candidates: &mut [Candidate<'_>]) {
         };
         let mut protected = rivals.iter().filter(|rival| candidate.is_lossy || !rival.is_lossy);
         candidate.is_outranked = protected.any(|rival| !is_included(rival.report));
+    }
+}
+
+/// Lets states that have answered nothing since a panic give way to one that has applied the command,
+/// and may have answered it. Rule H23.
+fn mark_unshared_panics(candidates: &mut [Candidate<'_>]) {
+    let all = candidates.to_vec();
+    let has_served_on = |one: &&Candidate<'_>| {
+        let is_in_doubt = one.has_lost || one.is_changed || one.is_outranked;
+        one.report.was_confirmed && !one.report.has_panicked && !is_in_doubt
+    };
+    let has_waited =
+        |one: &&Candidate<'_>| one.report.has_panicked || one.report.served_through() == 0;
+
+    for candidate in candidates {
+        let (rivals, allies): (Vec<&Candidate<'_>>, Vec<_>) =
+            all.iter().partition(|other| candidate.state.differs_from(other.state));
+        candidate.is_outranked |= allies.iter().any(|ally| ally.report.has_panicked)
+            && allies.iter().all(has_waited)
+            && rivals.iter().any(has_served_on);
     }
 }
 

@@ -55,11 +55,13 @@ impl Audit {
     /// Returns whether reads wait for a comparison. Those of a diverged state are rejected instead.
     pub(crate) fn holds_reads(&self) -> bool {
         let is_over = self.wait.as_ref().is_some_and(|wait| wait.ask_at.is_none());
-        self.standing.is_unverified() && !is_over && !self.standing.is_diverged()
+        let has_panicked = self.standing.unconfirmed_panic().is_some();
+        (self.standing.is_unverified() && !is_over || has_panicked) && !self.standing.is_diverged()
     }
 
     pub(super) fn asks_at(&self) -> Option<Time> {
-        self.wait.as_ref()?.ask_at
+        let after_panic = self.panic_wait.as_ref().map(|wait| wait.ask_at);
+        self.wait.as_ref().and_then(|wait| wait.ask_at).into_iter().chain(after_panic).min()
     }
 
     pub(super) fn wait_at_least_until(&mut self, deadline: Time) {

@@ -178,6 +178,7 @@ impl<M: StateMachine> Applier<M> {
                 return Ok(CopyEvent::Failed(CopyFailure::Interrupted));
             }
 
+            self.machine.expect_image_at(head.level.machine);
             let written = self.inbox.drive(overwrite(&mut self.machine, slot, state)).await;
             let written = written.map_err(failed)?;
             if let Some(failure) = failure() {
@@ -201,6 +202,7 @@ impl<M: StateMachine> Applier<M> {
         let writing = async {
             let (head, state) = image::open(image.0, meta).await?;
             head.check_level(machine.level())?;
+            machine.expect_image_at(head.level.machine);
             overwrite(machine, meta.slot, state).await.map(|()| head)
         };
         let written = self.inbox.drive(writing).await.map_err(failed)?;

@@ -94,6 +94,7 @@ impl<M: StateMachine> Applier<M> {
         self.included = Slot::ZERO;
         self.skipped = None;
         let shared = &self.inbox.shared;
+        shared.set_migrations(self.machine.migration_access());
         shared.set_incomplete(true);
         shared.set_damaged(false);
         reopen.finish(stand_in, shared).await;

@@ -27,6 +27,7 @@ pub(crate) async fn restore_image<M: StateMachine>(
     let (catalog_image, _) = head.split()?;
     let table = head.table(bounds)?;
     if meta.slot > included {
+        machine.expect_image_at(head.level.machine);
         machine.restore(meta.slot, rest).await?;
     }
 
@@ -98,6 +99,7 @@ impl<M: StateMachine> Applier<M> {
             self.applied = slot;
             // The restored state includes the skipped slots.
             self.skipped = None;
+            self.held = None;
             self.inbox.waiters.skip(slot);
             self.inbox.shared.unapplied.forget_through(slot);
             self.note_state_change(slot);

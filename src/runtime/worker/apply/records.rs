@@ -69,6 +69,10 @@ impl<M: StateMachine> Applier<M> {
 
         auditee.records.initial = initial.map(Bytes::from);
         auditee.records.is_found = record.is_some();
+        if !auditee.records.accepts_change {
+            let committed = self.inbox.shared.committed_at_start;
+            auditee.audit.change(|standing| standing.on_log_found(committed, record.is_some()));
+        }
         if let Some(Stored { slot, record, .. }) = record.filter(|stored| stored.is_replayed) {
             auditee.records.expected = record;
             self.recorded_slot = slot;

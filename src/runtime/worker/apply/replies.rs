@@ -16,6 +16,20 @@ use crate::types::error::{ClientError, Rejection, StopReason};
 use crate::types::machine::StateMachine;
 use crate::types::request::Applied;
 
+/// What became of a command of this node's clients.
+struct Outcome<R> {
+    slot: Slot,
+    disposition: Disposition,
+    reply: Option<R>,
+    group: Option<Vec<R>>,
+}
+
+/// An outcome whose callers stay on the waiting list, where they can time out. Rule H22.
+pub(super) struct Held<R> {
+    command: Command,
+    outcome: Outcome<R>,
+}
+
 impl<M: StateMachine> Applier<M> {
     /// Caches the replies for retries, and answers the local clients whose commands were in the
     /// batch.
@@ -29,6 +43,7 @@ impl<M: StateMachine> Applier<M> {
         let mut replies = replies.into_iter();
         let mut groups = groups.into_iter();
         let is_diverged = self.inbox.shared.is_diverged();
+        let is_held = self.inbox.shared.unconfirmed_panic().is_some();
         for (index, command) in batch.commands().iter().enumerate() {
             let disposition = self.dedup.dispositions()[index];
             let mut reply = None;
@@ -53,30 +68,63 @@ impl<M: StateMachine> Applier<M> {
                 self.inbox.shared.session_opened(number);
             }
 
-            // The request may have timed out.
-            let waiting = match self.inbox.waiters.take(command.request.number()) {
-                None => continue,
-                Some(Callers::One(waiting)) => waiting,
-                Some(run) => {
-                    let cached_reply = || self.dedup.cached_reply(command, disposition, slot);
-                    self.reply_to_run(run, group.map_or_else(cached_reply, Ok), slot);
-                    continue;
-                }
-            };
-
-            let position = waiting.position;
-            match waiting.waiter {
-                Waiter::Command(reply_tx) => {
-                    self.reply(reply_tx, reply, command, disposition, slot, position);
-                }
-                Waiter::Group(reply_tx) => {
-                    self.reply(reply_tx, group, command, disposition, slot, position);
-                }
-                Waiter::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
-                Waiter::Query(_) => unreachable!("only commands are numbered"),
+            let outcome = Outcome { slot, disposition, reply, group };
+            if is_held {
+                self.held
+                    .get_or_insert_default()
+                    .push_back(Held { command: command.clone(), outcome });
+            } else {
+                self.deliver(command, outcome);
             }
         }
 
+        self.finish_delivery();
+    }
+
+    /// Delivers the held outcomes of the slots before the first panic that is still unconfirmed.
+    #[cold]
+    pub(super) fn release_confirmed(&mut self) {
+        let panic = self.inbox.shared.unconfirmed_panic();
+        let through = panic.map_or(self.applied, |slot| Slot::new(slot.number() - 1));
+        let mut held = self.held.take().unwrap_or_default();
+        let count = held.partition_point(|held| held.outcome.slot <= through);
+        for Held { command, outcome } in held.drain(..count) {
+            self.deliver(&command, outcome);
+        }
+
+        self.held = panic.map(|_| held);
+        self.inbox.waiters.settle(through);
+        self.finish_delivery();
+    }
+
+    #[inline]
+    fn deliver(&mut self, command: &Command, outcome: Outcome<M::Reply>) {
+        let Outcome { slot, disposition, reply, group } = outcome;
+        // The request may have timed out.
+        let waiting = match self.inbox.waiters.take(command.request.number()) {
+            None => return,
+            Some(Callers::One(waiting)) => waiting,
+            Some(run) => {
+                let cached_reply = || self.dedup.cached_reply(command, disposition, slot);
+                self.reply_to_run(run, group.map_or_else(cached_reply, Ok), slot);
+                return;
+            }
+        };
+
+        let position = waiting.position;
+        match waiting.waiter {
+            Waiter::Command(reply_tx) => {
+                self.reply(reply_tx, reply, command, disposition, slot, position);
+            }
+            Waiter::Group(reply_tx) => {
+                self.reply(reply_tx, group, command, disposition, slot, position);
+            }
+            Waiter::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
+            Waiter::Query(_) => unreachable!("only commands are numbered"),
+        }
+    }
+
+    fn finish_delivery(&mut self) {
         if !self.finished.is_empty() {
             self.inbox.shared.numbering.finish(self.finished.drain(..));
         }

@@ -6,9 +6,9 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Batch;
 
 use super::Applier;
-use crate::base::migration_step::SCHEDULER;
+use crate::base::migration_step::{MigrationStep, SCHEDULER, ScheduledStep};
 use crate::base::problem::Problem;
-use crate::runtime::mailbox::{Schedule, ScheduledStep, TimerCommand, WorkerEvent};
+use crate::runtime::mailbox::{Schedule, TimerCommand, WorkerEvent};
 use crate::runtime::status::Leadership;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{Rejection, StopReason, panic_message};
@@ -154,7 +154,7 @@ impl<M: StateMachine> Applier<M> {
         let pending =
             || catch_unwind(AssertUnwindSafe(|| self.machine.pending_migration())).ok()?;
         let status = if shared.is_incomplete() { None } else { pending() };
-        let Some(MigrationStatus { progress, step_rows, adds_data, obstacle }) = status else {
+        let Some(MigrationStatus { progress, step, obstacle }) = status else {
             if self.schedule.step.is_some() {
                 shared.problems.clear(MIGRATING);
                 shared.problems.clear(MIGRATION_BLOCKED);
@@ -164,14 +164,15 @@ impl<M: StateMachine> Applier<M> {
 
         let remedy = "it continues by itself while memory and disk have room; keep it in the program until it has ended";
         shared.problems.report_expected(Problem::warning(MIGRATING, progress, remedy));
-        match &obstacle {
+        match obstacle {
             Some(cause) => {
-                let remedy = "change or remove the row with a command, and the migration continues";
+                let remedy = "change or remove the row with a command, or roll out a corrected function, and the \
+                              migration continues; `paxosctl try-migrations` lists all such rows";
                 shared.problems.report(Problem::warning(MIGRATION_BLOCKED, cause, remedy));
             }
             None => shared.problems.clear(MIGRATION_BLOCKED),
         }
-        Some(ScheduledStep { rows: step_rows, adds_data, is_blocked: obstacle.is_some() })
+        Some(step)
     }
 
     pub(super) fn send_timer_command(&mut self) {
@@ -198,10 +199,10 @@ impl<M: StateMachine> Applier<M> {
         &mut self,
         slot: Slot,
         clock: LogClock,
-        rows: u16,
+        step: MigrationStep,
     ) -> Result<(), StopReason> {
         self.report_skipped();
-        let stepped = self.inbox.drive(self.machine.apply_migration_step(slot, clock, rows)).await;
+        let stepped = self.inbox.drive(self.machine.apply_migration_step(slot, clock, step)).await;
         stepped.map_err(|what| StopReason::Apply { slot, what })?;
         self.note_state_change(slot);
         self.note_clock(clock);
@@ -210,6 +211,9 @@ impl<M: StateMachine> Applier<M> {
         if self.inbox.shared.is_damaged() {
             return Err(StopReason::Apply { slot, what: "its files are damaged".to_owned() });
         }
+
+        // The driver proposes the next step as soon as it sees this slot applied.
+        self.report_schedule();
         Ok(())
     }
 }

@@ -11,12 +11,14 @@ use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
 use super::{Replayed, derived, sized, timer_command};
 use crate::app::{Context, Query};
+use crate::base::migration_step::MigrationStep;
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
 use crate::settings::Settings;
 use crate::sim::app::digest;
 use crate::sim::cluster::checks::recorder::{self, Head, STEP};
 use crate::sim::digest_of;
-use crate::tables::migration::PROGRESS;
+use crate::tables::progress::PROGRESS;
+use crate::tables::steps::Obstacle;
 use crate::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View};
 use crate::types::error::ClientError;
 
@@ -62,9 +64,13 @@ impl<A: TableApp> TableApp for Tracked<A> {
         Write::of_timer(A::next_timer(view))
     }
 
-    fn migration_step(tx: &mut Transaction, cx: &Context, rows: u16) -> Result<(), String> {
-        Self::record(tx, &cx.with_level(cx.level().min(A::LEVEL)), format!("{STEP}{rows}"));
-        tx.migrate(rows)
+    fn migration_step(
+        tx: &mut Transaction,
+        cx: &Context,
+        step: MigrationStep,
+    ) -> Result<(), Obstacle> {
+        Self::record(tx, &cx.with_level(cx.level().min(A::LEVEL)), format!("{STEP}{}", step.rows));
+        tx.take_step(step)
     }
 
     fn indexes() -> Vec<&'static dyn AnyIndex> {

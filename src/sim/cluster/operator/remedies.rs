@@ -118,6 +118,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "link_refused"
         | "overloaded"
         | "migrating"
+        | "migration_waiting"
         | "state_pauses" => &[],
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],

@@ -1,0 +1,91 @@
+//! Makes a panic in an app's code cost only its own command. Rules H22 and H23.
+//!
+//! # Invariants
+//!
+//! - Each panic changes a row, so replicas that differ in their panics differ in their digests for good.
+
+use core::any::Any;
+use core::cell::Cell;
+use std::panic;
+use std::sync::Once;
+
+use super::progress::{PROGRESS, Progress};
+use super::transaction::Transaction;
+use crate::base::problem::Problem;
+use crate::service::StateDir;
+use crate::types::codec::cbor::fields::hash_bytes;
+use crate::types::error::{PANIC_TAG, panic_message};
+
+/// The note with a hash of the positions of all commands that have panicked.
+const POSITIONS: &str = "paxos:panics";
+const PROBLEM: &str = "command_panicked";
+/// A message may quote a whole row.
+const MESSAGE_CHARS_MAX: usize = 500;
+
+thread_local! {
+    static PLACE: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+/// Notes the place of each panic, which only a hook is told, and then calls the previous hook.
+pub(super) fn watch_places() {
+    static INSTALLED: Once = Once::new();
+
+    INSTALLED.call_once(|| {
+        let previous_hook = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            // The thread may be ending.
+            let _ = PLACE.try_with(|place| place.set(info.location().map(ToString::to_string)));
+            previous_hook(info);
+        }));
+    });
+}
+
+/// The panics in the commands of one slot, or since the start.
+#[derive(Default)]
+pub(super) struct Panics {
+    pub(super) count: u64,
+    /// The place and the message of the last.
+    last: String,
+}
+
+impl Panics {
+    /// Begins a slot on this thread, which may have run other code.
+    pub(super) fn forget_place() {
+        PLACE.set(None);
+    }
+
+    pub(super) fn add_and_report(&mut self, new: Self, dir: &StateDir) {
+        *self = Self { count: self.count + new.count, last: new.last };
+        let cause = format!(
+            "commands that have panicked since this start, and were undone: {}; the last one {}",
+            self.count, self.last
+        );
+        let remedy = "roll out a release that corrects the code (docs/tables.md, \"When a command or a read fails\")";
+        dir.report_problem(Problem::warning(PROBLEM, cause, remedy));
+    }
+}
+
+impl Transaction {
+    /// Records that the last command has panicked and was undone. Returns the reason for its caller.
+    #[cold]
+    pub(super) fn record_panic(&mut self, panic: &(dyn Any + Send)) -> String {
+        let mut positions =
+            self.get(PROGRESS, POSITIONS).and_then(|note| note.cursor).unwrap_or_default();
+        positions.extend(self.state.slot.number().to_le_bytes());
+        positions.extend(self.commands.to_le_bytes());
+        self.insert(
+            PROGRESS,
+            POSITIONS,
+            &Progress::note(hash_bytes(&positions).to_le_bytes().into()),
+        );
+
+        let place = PLACE
+            .take()
+            .map_or_else(|| "in the app's code".to_owned(), |place| format!("at {place}"));
+        let last = format!("{PANIC_TAG}{place}: {:.MESSAGE_CHARS_MAX$}", panic_message(panic));
+        self.panics = Panics { count: self.panics.count + 1, last: last.clone() };
+        // The next release may not panic, so it must not replay this command.
+        self.must_be_stored = true;
+        last
+    }
+}

@@ -8,18 +8,22 @@ use futures::stream::FuturesUnordered;
 use paxos_core::ids::{ClusterId, GroupId};
 use tokio::time::{sleep, timeout};
 
-use super::app::{Command, MAIN, Sample};
+use super::app::{Command, MAIN, PANIC, Sample};
 use super::checks::history::Observation;
 use super::node::Node;
+use super::outcome::Check;
 use super::plan::GROUPS_MAX;
 use super::site::Site;
-use crate::sim::Rng;
+use crate::sim::{Rng, digest_of};
 use crate::types::error::ClientError;
 
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The share of reads that are added to the workload, per thousand.
 const READS: u32 = 250;
+
+/// On tables, one command in this many comes with another that panics.
+const COMMANDS_PER_PANIC: u64 = 61;
 
 /// Returns the groups that a node knows of.
 pub(super) fn groups_of(site: &Site, node: &Node) -> Vec<GroupId> {
@@ -37,6 +41,14 @@ fn draw(site: &Site, group: GroupId, rng: &mut Rng) -> Option<Command> {
     }
 }
 
+/// Returns the panicking command to send with this one, if any. It draws no random number.
+fn panicking_copy(site: &Site, command: Option<&Command>) -> Option<Command> {
+    let Command { id, bytes } = command?;
+    let is_undone = cfg!(panic = "unwind") && site.program.has_tables();
+    (is_undone && digest_of(id).is_multiple_of(COMMANDS_PER_PANIC))
+        .then(|| Command { id: PANIC.to_owned(), bytes: bytes.clone() })
+}
+
 /// A request that has been sent.
 struct Sent {
     group: GroupId,
@@ -51,6 +63,13 @@ impl Sent {
 
     fn record(self, site: &Site, cluster: ClusterId, result: &Result<Sample, ClientError>) {
         let Self { group, write, at: sent_at } = self;
+        if write.as_deref() == Some(PANIC) {
+            if result.is_ok() {
+                site.check(Err(Check::Writes.broken("a command that panics has succeeded", group)));
+            }
+            return;
+        }
+
         let mut history = site.history.borrow_mut();
         if let Ok(sample) = *result {
             site.world.record(format_args!("a client sees {} of {group}", sample.head));
@@ -110,7 +129,11 @@ pub(super) async fn run_local(site: &Site, mut rng: Rng) {
         if !targets.is_empty() {
             for _ in 0..*rng.pick(&[1, 1, 1, 3]) {
                 let (node, group) = *rng.pick(&targets);
-                pending.push(send(site, node, group, draw(site, group, &mut rng)));
+                let command = draw(site, group, &mut rng);
+                if let Some(panicking) = panicking_copy(site, command.as_ref()) {
+                    pending.push(send(site, node, group, Some(panicking)));
+                }
+                pending.push(send(site, node, group, command));
             }
         }
     }
@@ -133,6 +156,11 @@ pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
 
         loop {
             let command = draw(site, group, &mut rng);
+            if let Some(panicking) = panicking_copy(site, command.as_ref()) {
+                let sent = Sent::now(site, group, Some(&panicking));
+                sent.record(site, cluster, &client.send(Some(panicking)).await);
+            }
+
             let sent = Sent::now(site, group, command.as_ref());
             let result = client.send(command).await;
             sent.record(site, cluster, &result);

@@ -97,6 +97,10 @@ pub(crate) struct Command {
     pub(crate) bytes: Vec<u8>,
 }
 
+/// The id of every command that writes rows and then panics. It includes no other command's id,
+/// because the checks search the logs for those.
+pub(crate) const PANIC: &str = "panic";
+
 /// An entry of a history, for the reference copy.
 #[derive(Clone, Copy)]
 pub(crate) enum Replayed<'a> {

@@ -1,6 +1,7 @@
 //! Runs a [`TableApp`], with the record of its history and rows of all sizes in further tables.
 
 use core::marker::PhantomData;
+use std::panic::resume_unwind;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -9,7 +10,7 @@ use paxos_core::sim::Rng;
 
 use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
-use super::{Replayed, derived, sized, timer_command};
+use super::{PANIC, Replayed, derived, sized, timer_command};
 use crate::app::{Context, Query};
 use crate::base::migration_step::MigrationStep;
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
@@ -25,6 +26,14 @@ use crate::types::error::ClientError;
 /// One row, with the history and the number of injected divergences.
 const RECORD: Table<u8, (Head, u64)> = Table::new("paxos-simulator");
 
+/// A key of [`RECORD`] that only a panicking command writes.
+const UNDONE: u8 = 1;
+
+fn read_record(view: &View) -> (Head, u64) {
+    assert!(!view.contains(RECORD, &UNDONE), "a command that panicked has left a row");
+    view.get(RECORD, &0_u8).unwrap_or_default()
+}
+
 struct Tracked<A>(PhantomData<A>);
 
 impl<A: TableApp> Tracked<A> {
@@ -32,10 +41,20 @@ impl<A: TableApp> Tracked<A> {
 
     /// Adds an entry to the history, and returns that with the number of injected divergences.
     fn record(tx: &mut Transaction, cx: &Context, id: String) -> (Head, u64) {
-        let (head, corruption) = tx.get(RECORD, &0_u8).unwrap_or_default();
+        let (head, corruption) = read_record(tx);
         let record = (recorder::extend(head, id, *cx), corruption + tracked::take_corruption());
         tx.insert(RECORD, &0_u8, &record);
         record
+    }
+
+    /// Joins no history, and leaves an injected divergence to the next command.
+    fn write_and_panic(tx: &mut Transaction, seed: u64) -> ! {
+        tx.insert(RECORD, &UNDONE, &(Head::default(), 0));
+        sized::write(tx, seed);
+        derived::write(tx, Self::OWN_MIGRATION, seed);
+
+        // This calls no panic hook. Any other panic does, and so fails the seed.
+        resume_unwind(Box::new("the simulator has injected this panic"))
     }
 }
 
@@ -50,6 +69,10 @@ impl<A: TableApp> TableApp for Tracked<A> {
     const CACHE_BYTES: usize = 32 << 10;
 
     fn apply(tx: &mut Transaction, cx: &Context, write: Self::Command) -> Result<Self::Reply, ()> {
+        if write.id == PANIC {
+            Self::write_and_panic(tx, digest_of(&cx.slot()));
+        }
+
         let cx = cx.with_level(cx.level().min(A::LEVEL));
         write.check_timer(&cx, || A::next_timer(tx));
         let (head, corruption) = Self::record(tx, &cx, write.id);
@@ -111,7 +134,7 @@ impl Query<View> for Look {
     type Answer = Sample;
 
     fn answer(self, view: &View) -> Sample {
-        let (head, corruption) = view.get(RECORD, &0_u8).unwrap_or_default();
+        let (head, corruption) = read_record(view);
         let own = view.digest(
             &[&[&RECORD as &dyn AnyTable, &PROGRESS][..], &sized::TABLES, &derived::TABLES]
                 .concat(),

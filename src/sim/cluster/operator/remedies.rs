@@ -73,12 +73,13 @@ impl Remedy {
 pub(super) type Remedies = &'static [(Remedy, u64)];
 
 /// Returns whether a warning may outlast the faults. A log's clock never goes back, the operator has
-/// no further zones, `image_failed` stays for 15 minutes and a measured delay for half of one, and
-/// backups have a check of their own.
+/// no further zones, `image_failed` stays for 15 minutes and a measured delay for half of one,
+/// `command_panicked` stays until a restart, and backups have a check of their own.
 pub(super) fn may_last(name: &str) -> bool {
     matches!(
         name,
         "clock"
+            | "command_panicked"
             | "groups_zone_dependent"
             | "image_failed"
             | "slow_disk"
@@ -179,7 +180,7 @@ const EXITS: &[Exit] = &[
     ("To join the other side", &[(Rejoin, 0)], &[]),
     (REMOVED, &[(Rejoin, 0)], &[]),
     ("cannot be downgraded", &[(Upgrade, 0)], &[Action::RollBack]),
-    ("run the release that began it", &[(Upgrade, 0)], &[Action::RollBack]),
+    ("but this release cannot run it", &[(Upgrade, 0)], &[Action::RollBack]),
     ("they need level", &[(Upgrade, 0)], &[Action::RollBack]),
     ("may have forgotten votes", &[(Rejoin, 0)], &[Action::OldCopy, Action::CorruptDisk]),
     ("the state diverged", &[(Rejoin, 0)], &[Action::Diverge]),

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 20] = [
+const PRIVATE_PROBLEMS: [&str; 22] = [
     "stopped",
     "state_damaged",
     "state_diverged",
@@ -48,6 +48,8 @@ const PRIVATE_PROBLEMS: [&str; 20] = [
     "state_repair",
     "scrub_failed",
     "duplicate_keys",
+    "command_panicked",
+    "index_unusable",
     "migration_blocked",
     "timer_panicked",
     "timer_stuck",

@@ -136,6 +136,17 @@ impl Database {
         Ok(database)
     }
 
+    /// Begins a database whose file loses its name at once, so that a crash frees its space too.
+    pub(super) fn temporary(dir: &Path, name: &str, cache_bytes: usize) -> io::Result<Self> {
+        let path = dir.join(name);
+        remove_if_present(&path)?;
+
+        let file = PageFile::new(private::create_env_file(&path)?)?;
+        fs::remove_file(&path)?;
+        fs::sync_dir(dir)?;
+        Self::on(Backend(Arc::clone(&file)), file, cache_bytes)
+    }
+
     /// Deletes the installed database of `dir`.
     pub(super) fn delete(dir: &Path) -> io::Result<()> {
         remove_if_present(&dir.join(TABLES))?;

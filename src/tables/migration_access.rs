@@ -1,22 +1,28 @@
 //! Lets a node's handles ask about migrations, beside the apply task.
 
 use std::io;
-use std::sync::{Arc, Weak};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, Weak};
 
 use super::history::History;
+use super::progress::Phase;
 use super::store::Store;
+use super::trial::Trial;
 use crate::base::migration_step::Build;
-use crate::types::machine::migrations::Migrations;
+use crate::types::error::panic_message;
+use crate::types::machine::migrations::{Migrations, OnProgress, TrialReport};
 
 #[derive(Debug)]
 pub(super) struct MigrationAccess {
     store: Weak<Store>,
     build: Build,
+    /// Held during a trial.
+    trial: Mutex<()>,
 }
 
 impl MigrationAccess {
     pub(super) fn new(store: &Arc<Store>, build: Build) -> Self {
-        Self { store: Arc::downgrade(store), build }
+        Self { store: Arc::downgrade(store), build, trial: Mutex::new(()) }
     }
 
     fn store(&self) -> io::Result<Arc<Store>> {
@@ -25,6 +31,25 @@ impl MigrationAccess {
             io::Error::other("the tables are closed, or wait for a copy; ask another node")
         })
     }
+
+    fn run_trial(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {
+        let store = self.store()?;
+        let mut report = TrialReport { migrations: pending(&store), ..TrialReport::default() };
+        if store.level() < store.schema.level {
+            report.refusal = self.check_raise(store.schema.level).err().map(|why| why.to_string());
+        }
+        if !report.migrations.is_empty() {
+            Trial::copy(&store, on_progress)?.run(self.build, &mut report, on_progress)?;
+        }
+        Ok(report)
+    }
+}
+
+fn pending(store: &Store) -> Vec<String> {
+    let view = store.view();
+    let all = store.schema.migrations.iter().map(|declared| declared.migration);
+    let pending = all.filter(|migration| view.progress(*migration).phase != Phase::Ended);
+    pending.map(|migration| migration.name().to_owned()).collect()
 }
 
 impl Migrations for MigrationAccess {
@@ -35,5 +60,14 @@ impl Migrations for MigrationAccess {
     fn check_raise(&self, level: u32) -> io::Result<()> {
         let view = self.store()?.view();
         History::check(&view.schema, &view.state)?.check_raise(view.level, level)
+    }
+
+    fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {
+        let Ok(_running) = self.trial.try_lock() else {
+            return Err(io::Error::other("another trial is running; wait, or ask another node"));
+        };
+        // A view unwinds when it fails.
+        catch_unwind(AssertUnwindSafe(|| self.run_trial(on_progress)))
+            .unwrap_or_else(|panic| Err(io::Error::other(panic_message(panic.as_ref()))))
     }
 }

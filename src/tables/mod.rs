@@ -41,6 +41,7 @@ mod state;
 pub(crate) mod steps;
 mod store;
 mod transaction;
+mod trial;
 mod unique;
 mod view;
 mod watchers;

@@ -44,6 +44,7 @@ paxosctl quorums --quorums majority /var/lib/kv
 paxosctl quorums --quorums accepting:2 /var/lib/kv
 paxosctl quorums --quorums grid:2x3 /var/lib/kv
 paxosctl quorums --quorums weights:1=2,2=1,3=1,elect=3,store=2 /var/lib/kv
+paxosctl try-migrations /var/lib/shop
 paxosctl raise --level 2 /var/lib/kv
 paxosctl transfer-leader /var/lib/kv
 paxosctl transfer-leader --to 2 /var/lib/kv

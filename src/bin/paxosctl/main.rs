@@ -50,6 +50,7 @@ mod supersede;
 mod survivors;
 mod transfer;
 mod trim;
+mod try_migrations;
 mod verbs;
 mod watch;
 
@@ -96,6 +97,7 @@ fn run() -> Result<(), Failure> {
             change::set(&target, voters, observers, quorums)
         }
         Verb::Quorums { quorums, target } => change::quorums(&target, quorums),
+        Verb::TryMigrations(target) => try_migrations::run(target),
         Verb::Raise { level, target } => raise::run(&target.choose()?, level),
         Verb::TransferLeader { to, target } => transfer::run(&target, to),
         Verb::Watch { changes, target } => watch::run(&target.choose()?, changes),

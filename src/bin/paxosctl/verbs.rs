@@ -196,6 +196,14 @@ pub(crate) enum Verb {
         target: ManyNodes,
     },
 
+    /// List the rows at which a new release's migrations would fail
+    ///
+    /// Ask a node that runs the new release, before `raise` or while a migration is blocked. It
+    /// works on a temporary copy of its rows, and changes nothing. Exits with 1 if a row would
+    /// fail, or if the migrations would refuse the raise.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    TryMigrations(OneNode),
+
     /// Enable a new release's commands after upgrading every member
     ///
     /// Works on any node. Refused if a member does not support the level, or has not reported its

@@ -32,6 +32,7 @@ use crate::operations::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
     StatusReport, TransferReport, TrimReport,
 };
+use crate::operations::admin::trial;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::operations::backup::{BackupError, Progress, live};
 use crate::runtime::shared::Shared;
@@ -265,7 +266,9 @@ impl Handler {
                 copies::allow(self.identity.replica, vec![Arc::clone(&self.shared)])
             }
             Request::Export { file } => self.export(&file).await,
-            Request::ExportStream => error_answer(false, &"this request needs a connection"),
+            Request::ExportStream | Request::TryMigrations => {
+                error_answer(false, &"this request needs a connection")
+            }
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
             Request::Groups
@@ -334,6 +337,18 @@ impl Handler {
             Err(error) => {
                 let stopped = RaiseError::Client(ClientError::Rejected(Rejection::Stopped));
                 error_answer(error == stopped, &error)
+            }
+        }
+    }
+
+    /// Answers [`Request::TryMigrations`]. Dropping the future ends the trial.
+    pub(crate) async fn try_migrations(&self, progress: Progress) -> Answer {
+        let failed = |error| error_answer(false, &format!("cannot try the migrations: {error}"));
+        tokio::select! {
+            biased;
+            fault = self.stopped() => Answer::Error(fault),
+            report = trial::run(&self.shared, progress) => {
+                report.map_or_else(failed, Answer::MigrationsTried)
             }
         }
     }

@@ -38,6 +38,7 @@ mod report;
 mod rule;
 mod serve;
 mod socket;
+mod trial;
 mod wire;
 
 pub use alarm::AlarmReport;
@@ -78,3 +79,5 @@ pub(crate) use serve::serve_connection;
 #[cfg(feature = "service")]
 pub(crate) use serve::serve_request;
 pub use wire::{Answer, AnswerError, Fault, FaultCode, Request, VERSION};
+
+pub use crate::types::machine::migrations::TrialReport;

@@ -6,6 +6,7 @@
 //! - A connection's requests are answered in order.
 
 use core::ops::ControlFlow;
+use core::pin::pin;
 use core::time::Duration;
 use std::io;
 use std::path::Path;
@@ -246,6 +247,9 @@ impl Connection {
                 if request == Request::ExportStream {
                     return self.export(handler).await.map(ControlFlow::Break);
                 }
+                if request == Request::TryMigrations {
+                    return self.try_migrations(handler).await.map(ControlFlow::Continue);
+                }
                 handler.answer(request).await
             }
         };
@@ -291,6 +295,18 @@ impl Connection {
                 running.await;
                 return Err(error);
             }
+        }
+    }
+
+    /// Reports a trial's progress, and then its answer. It ends if the client leaves.
+    async fn try_migrations(&mut self, handler: &Handler) -> io::Result<()> {
+        let progress = Progress::default();
+        let mut running = pin!(handler.try_migrations(progress.clone()));
+        loop {
+            if let Ok(answer) = timeout(Progress::INTERVAL, &mut running).await {
+                return self.send(&answer).await;
+            }
+            self.send(&Answer::Progress(progress.to_string())).await?;
         }
     }
 

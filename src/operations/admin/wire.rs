@@ -28,6 +28,7 @@ use crate::operations::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
     StatusReport, TransferReport, TrimReport,
 };
+use crate::types::machine::migrations::TrialReport;
 
 /// The version of the admin protocol.
 pub const VERSION: u32 = 1;
@@ -115,12 +116,14 @@ pub enum Request {
     ExportStream,
     /// Asks all members for their status and health.
     Survey,
+    /// Runs the pending migrations on a copy of the node's rows, and changes nothing.
+    TryMigrations,
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 24] = [
+const VERBS: [(&str, ParseArguments); 25] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -158,6 +161,7 @@ const VERBS: [(&str, ParseArguments); 24] = [
         let RaiseArguments { level } = arguments(rest)?;
         Ok(Request::Raise { level })
     }),
+    ("try-migrations", |rest| no_arguments(rest, Request::TryMigrations)),
     ("groups", |rest| no_arguments(rest, Request::Groups)),
     ("decommission", |rest| {
         let DecommissionArguments { hosts, step } = arguments(rest)?;
@@ -290,6 +294,7 @@ impl Request {
             | Self::ClearAlarm
             | Self::KeepState
             | Self::AllowCopy
+            | Self::TryMigrations
             | Self::ExportStream
             | Self::Groups
             | Self::Drain
@@ -320,6 +325,7 @@ impl Request {
             Self::Supersede { .. } => "supersede",
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
+            Self::TryMigrations => "try-migrations",
             Self::Groups => "groups",
             Self::Decommission { .. } => "decommission",
             Self::Drain => "drain",
@@ -418,7 +424,7 @@ pub enum Answer {
     Retired(RetireReport),
     /// The request failed, or its outcome is unknown.
     Error(Fault),
-    /// The progress of a backup or a recovery, sent every second until its answer.
+    /// The progress of a backup, a recovery or a trial, sent every second until its answer.
     Progress(String),
     /// The answer to [`Request::Backup`], sent once the backup is complete.
     BackedUp(BackupReport),
@@ -436,6 +442,8 @@ pub enum Answer {
     CopiesAllowed(AllowedCopiesReport),
     /// The answer to [`Request::Survey`].
     Cluster(Box<ClusterReport>),
+    /// The answer to [`Request::TryMigrations`].
+    MigrationsTried(TrialReport),
 }
 
 /// An error answer.
@@ -542,6 +550,7 @@ mod tests {
                 quorums: "weights:4=2,5=1,elect=3".parse().expect("it is a rule"),
             }),
             Request::Raise { level: 7 },
+            Request::TryMigrations,
             Request::Backup { url: Some("file:///backups".to_owned()) },
             Request::Supersede { clusters: vec![ClusterId::new(u128::MAX)] },
             Request::RecoverGroups(RecoveryRequest {

@@ -4,6 +4,7 @@
 //!
 //! - Only a holder of a member's credentials is answered.
 //! - No such request names a file or a URL, returns the application's data, or gives any of it up.
+//!   Only an error, in health or from a trial of migrations, may quote a row.
 //! - A change is logged with its caller before it is carried out.
 
 use paxos_core::port::ClientLink;
@@ -35,6 +36,7 @@ fn access(request: &Request) -> Access {
         Request::Transfer { .. }
         | Request::Change(_)
         | Request::Raise { .. }
+        | Request::TryMigrations
         | Request::Drain
         | Request::Undrain
         | Request::Decommission { .. }

@@ -3,6 +3,8 @@
 use core::fmt;
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::migration_step::{Build, MigrationStep, ScheduledStep};
 
 /// A migration that has not ended.
@@ -21,6 +23,23 @@ impl MigrationStatus {
     }
 }
 
+/// The result of trying the pending migrations on a copy of a node's rows.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TrialReport {
+    /// The migrations of the node's release that have not ended.
+    pub migrations: Vec<String>,
+    /// The number of rows at which one of them would fail.
+    pub failed: u64,
+    /// The first 100 of those, each with its migration, its key and the cause.
+    pub failures: Vec<String>,
+    /// Why the migrations would refuse a raise to the release's level.
+    pub refusal: Option<String>,
+}
+
+/// Is told what a trial is doing. An error ends the trial.
+pub(crate) type OnProgress<'a> = &'a dyn Fn(&str) -> io::Result<()>;
+
 /// Gives a node's other tasks access to the migrations. It keeps no file open.
 pub trait Migrations: fmt::Debug + Send + Sync {
     /// Identifies the executable.
@@ -28,4 +47,7 @@ pub trait Migrations: fmt::Debug + Send + Sync {
 
     /// Fails if a raise could skip a migration, or take another for it. Blocks on the disk.
     fn check_raise(&self, level: u32) -> io::Result<()>;
+
+    /// Runs the migrations that have not ended on a copy of the rows. Blocks on the disk.
+    fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport>;
 }

@@ -43,7 +43,11 @@ pub(super) async fn upgrade(site: &Site, rng: &mut Rng) -> Done {
     let is_rolled_out = roll(site, site.shuffled(rng), rng, |_, _| {}).await;
     let raise = Request::Raise { level: site.program.level() + 1 };
     Some(if rng.chance(500) {
-        site.ask(site.contact(rng), raise).await.is_ok()
+        let contact = site.contact(rng);
+        if site.program.has_tables() {
+            let _tried = site.ask(contact, Request::TryMigrations).await;
+        }
+        site.ask(contact, raise).await.is_ok()
     } else {
         is_rolled_out
     })

@@ -305,13 +305,41 @@ async fn migrations_keep_every_row_between_commands_restarts_and_copies() {
 }
 
 #[tokio::test]
+async fn colliding_write_is_refused_while_a_move_runs_and_accepted_while_it_is_blocked() {
+    let dir = tempdir().unwrap();
+    let mut tables = open(&dir, MIGRATING).unwrap();
+    let insert = |id| vec![Step::Insert(id, Tags::new())];
+    apply(&mut tables, vec![insert(COLLIDING + 1), insert(COLLIDING + 2)]).await;
+
+    // The first step passes a row, and the second stops at the other.
+    for expected in [2, 3] {
+        step(&mut tables, 1).await;
+        apply(&mut tables, vec![insert(COLLIDING)]).await;
+        assert_eq!(rows(&tables.view()).len(), expected);
+    }
+
+    apply(&mut tables, vec![vec![Step::RemoveRange(COLLIDING + 1, u16::MAX)]]).await;
+    // The steps empty the new table, fill it, and verify it.
+    for has_migrated in [false, false, true] {
+        step(&mut tables, 10).await;
+        assert_eq!(tables.view().has_migrated(MOVE), has_migrated);
+    }
+    assert!(rows(&tables.view()).into_keys().eq([COLLIDING]));
+}
+
+/// Takes a step as release 0.1.5 proposed it.
+async fn step_without_build(tables: &mut Tables<Notes>, rows: u16) {
+    tables.apply_migration_step(tables.applied().next(), LogClock::default(), rows.into()).await;
+}
+
+#[tokio::test]
 async fn migration_waits_at_a_key_that_two_rows_would_share() {
     let dir = tempdir().unwrap();
     let mut tables = open(&dir, MIGRATING).unwrap();
     let insert = |id| vec![Step::Insert(id, Tags::new())];
     apply(&mut tables, vec![insert(COLLIDING + 1), insert(COLLIDING + 2)]).await;
 
-    step(&mut tables, 10).await;
+    step_without_build(&mut tables, 10).await;
     let status = format!("{:?}", tables.pending_migration());
     assert!(status.contains("gives two rows the key"), "{status}");
     assert!(status.contains(r#"at the row 1002 of \"notes\""#), "{status}");
@@ -324,7 +352,7 @@ async fn migration_waits_at_a_key_that_two_rows_would_share() {
 
     let mut tables = open(&dir, MIGRATING).unwrap();
     apply(&mut tables, vec![vec![Step::RemoveRange(COLLIDING + 2, u16::MAX)]]).await;
-    step(&mut tables, 10).await;
+    step_without_build(&mut tables, 10).await;
     assert!(tables.view().has_migrated(MOVE));
 }
 

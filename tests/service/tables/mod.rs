@@ -1,12 +1,15 @@
 //! The `TableApp` trait: its keys, its file, changes between releases, and whole clusters.
 
 mod cluster;
+mod hotel;
 mod indexes;
 mod inputs;
 mod keys;
 mod life;
 mod map;
+mod migrations;
 mod model;
+mod panics;
 mod rare_rows;
 mod recipes;
 mod refusals;

@@ -1,5 +1,6 @@
 //! Replicas that replay commands with another release than the one that first applied them.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -34,6 +35,24 @@ enum Command {
     Expire,
     Pay(u64),
     MoveIndex,
+    Redeem(Coupon),
+}
+
+thread_local! {
+    /// Whether the running release can decode a coupon.
+    static READS_COUPONS: Cell<bool> = const { Cell::new(true) };
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(try_from = "u8")]
+struct Coupon(u8);
+
+impl TryFrom<u8> for Coupon {
+    type Error = &'static str;
+
+    fn try_from(percent: u8) -> Result<Self, Self::Error> {
+        READS_COUPONS.get().then_some(Self(percent)).ok_or("coupons have ended")
+    }
 }
 
 /// The first release has both indexes. The others have removed the old table, and the last one fails
@@ -81,7 +100,7 @@ impl<const RELEASE: u8> TableApp for Shop<RELEASE> {
                     tx.insert(NEW_INDEX, &(0, id), &());
                 }
             }
-            Command::Expire | Command::MoveIndex => {}
+            Command::Expire | Command::MoveIndex | Command::Redeem(_) => {}
         }
         Ok(())
     }
@@ -117,7 +136,7 @@ async fn wipe(cluster: &TestCluster, index: usize) {
 }
 
 /// Stops nodes, and leaves their files as they were while they ran.
-async fn kill(cluster: &TestCluster, indexes: &[usize]) {
+pub(super) async fn kill(cluster: &TestCluster, indexes: &[usize]) {
     let scratch = Scratch::new();
     let copy = |index: usize| scratch.path().join(index.to_string());
     for index in indexes {
@@ -333,7 +352,35 @@ fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
 /// **H21** Unverified tables without a record that fail to apply a slot take a peer's copy of that slot
 /// or a later one, and stop only if none arrives.
 #[test]
-fn h21_wiped_node_takes_a_copy_if_an_old_command_names_a_removed_table() {
+fn h21_wiped_node_takes_a_copy_if_it_cannot_decode_an_old_command() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = with_history(&cluster).await;
+        let redeem = async || {
+            READS_COUPONS.set(true);
+            nodes[0].execute(Command::Redeem(Coupon(5))).await.unwrap().unwrap();
+            sleep(Duration::from_secs(2)).await;
+            READS_COUPONS.set(false);
+        };
+
+        redeem().await;
+        wipe(&cluster, 2).await;
+        assert_first_answers(&cluster.restart_tables::<Shop<FIRST>>(2).await.unwrap()).await;
+
+        // It has a record now.
+        sleep(Duration::from_secs(2)).await;
+        cluster.stop(2).await;
+        redeem().await;
+        let reason = match cluster.open_tables::<Shop<FIRST>>(2).await {
+            Ok(node) => timeout(PATIENCE, node.stopped()).await.unwrap().to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert!(reason.contains("coupons have ended"), "{reason}");
+    });
+}
+
+#[test]
+fn wiped_node_takes_a_copy_if_an_old_command_names_a_removed_table() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
         let nodes = upgraded::<STRICT>(&cluster).await;
@@ -342,9 +389,10 @@ fn h21_wiped_node_takes_a_copy_if_an_old_command_names_a_removed_table() {
         assert_first_answers(&joined).await;
 
         // No peer can apply it now.
-        nodes[0].execute(Command::MoveIndex).await.unwrap_err();
-        let reason = timeout(PATIENCE, joined.stopped()).await.unwrap();
-        assert!(reason.to_string().contains("lists no table"), "{reason}");
+        let error = nodes[0].execute(Command::MoveIndex).await.unwrap_err();
+        assert!(matches!(error, ClientError::Rejected(Rejection::Panicked(_))), "{error}");
+        assert!(error.to_string().contains("lists no table"), "{error}");
+        assert_first_answers(&joined).await;
     });
 }
 

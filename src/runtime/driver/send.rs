@@ -20,7 +20,7 @@ use paxos_core::trace::{Delivery, Event};
 use crate::runtime::driver::{Driver, packet};
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::backlog::Outgoing;
-use crate::runtime::wire::in_transit::LARGE_BYTES;
+use crate::runtime::wire::in_transit::{Exchange, LARGE_BYTES};
 use crate::runtime::wire::router;
 
 /// Returns the slots whose values a message carries to a voter or a learner.
@@ -33,6 +33,11 @@ fn slots_in(message: &Message) -> Option<RangeInclusive<Slot>> {
         return None;
     };
     Some(first..=first.plus(count as u64).previous())
+}
+
+fn exchange_of(message: &Message) -> Exchange {
+    let is_voting = matches!(message.body, Body::Accept(_) | Body::Accepted(_));
+    if is_voting { Exchange::Voting } else { Exchange::Learning }
 }
 
 impl Driver {
@@ -100,7 +105,7 @@ impl Driver {
     fn send_to(&mut self, to: ReplicaId, frame: Cow<'_, Frame>, message: &Message, now: Time) {
         if let Some(slots) = slots_in(message).filter(|_| frame.len() >= LARGE_BYTES)
             && self.incarnations.contains_key(&to)
-            && !self.in_transit_to(to).admit(slots, frame.len(), now)
+            && !self.in_transit_to(to).admit(exchange_of(message), slots, frame.len(), now)
         {
             return self.trace(now, || Event::Sent {
                 to,
@@ -182,7 +187,7 @@ impl Driver {
         };
 
         if let Some(in_transit) = self.in_transit.get_mut(&from) {
-            in_transit.on_reached(reached, self.timing.link_delay_max(), now);
+            in_transit.on_reached(exchange_of(message), reached, self.timing.link_delay_max(), now);
         }
     }
 

@@ -26,6 +26,17 @@ struct Sent {
     slots: RangeInclusive<Slot>,
     bytes: usize,
     position: Option<Position>,
+    /// Whether it is an `Accept` that repeats no earlier frame, so that a vote proves its arrival.
+    is_first_accept: bool,
+}
+
+/// The part of the protocol that a frame or its answer belongs to.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Exchange {
+    /// An `Accept`, or a vote.
+    Voting,
+    /// A `Fetched`, or a report of the committed prefix.
+    Learning,
 }
 
 /// A large frame of the node's own, which the peer answers by its number.
@@ -49,6 +60,8 @@ pub(crate) struct InTransit {
     /// The copies since the last answer.
     repeats: u32,
     bytes_per_second: Option<u64>,
+    /// The highest slot of any recorded frame.
+    highest: Slot,
     /// The link's load, if other groups share it.
     pub(crate) load: Option<LinkLoad>,
     /// The numbered frames that the peer has not answered.
@@ -61,14 +74,22 @@ impl InTransit {
     }
 
     /// Returns whether to send a large frame with the values of `slots`, and records it if so.
-    pub(crate) fn admit(&mut self, slots: RangeInclusive<Slot>, bytes: usize, now: Time) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        exchange: Exchange,
+        slots: RangeInclusive<Slot>,
+        bytes: usize,
+        now: Time,
+    ) -> bool {
         if self.frames.is_empty() {
             self.since = now;
         }
         let Some(first) = self.frames.iter().find(|sent| sent.slots.contains(slots.start())) else {
             let position = self.load.as_ref().map(|load| load.on_sent(bytes, now));
+            let is_first_accept = exchange == Exchange::Voting && *slots.start() > self.highest;
+            self.highest = self.highest.max(*slots.end());
             self.frames.truncate(FRAMES_MAX - 1);
-            self.frames.push_back(Sent { slots, bytes, position });
+            self.frames.push_back(Sent { slots, bytes, position, is_first_accept });
             return true;
         };
 
@@ -112,17 +133,29 @@ impl InTransit {
         self.frames.retain(|sent| *sent.slots.end() > slot);
     }
 
-    /// Records that the peer has voted in `slot` or has committed it. An earlier frame has then
-    /// arrived, or is lost.
-    pub(crate) fn on_reached(&mut self, slot: Slot, delay_max: Duration, now: Time) {
+    /// Records that the peer has voted in `slot` or has committed it. It then needs no earlier
+    /// frame, although one may still be on its way.
+    pub(crate) fn on_reached(
+        &mut self,
+        exchange: Exchange,
+        slot: Slot,
+        delay_max: Duration,
+        now: Time,
+    ) {
         let mut bytes = 0;
         let mut newest = None;
+        let mut unneeded = Vec::new();
         self.frames.retain(|sent| {
             let is_answered = *sent.slots.start() <= slot;
             if is_answered {
                 bytes += sent.bytes;
                 // A peer that has only the first of its slots got that from an earlier frame.
-                newest = sent.position.filter(|_| *sent.slots.end() <= slot).or(newest);
+                let position = sent.position.filter(|_| *sent.slots.end() <= slot);
+                if sent.is_first_accept && exchange == Exchange::Voting {
+                    newest = position.or(newest);
+                } else {
+                    unneeded.extend(position);
+                }
             }
             !is_answered
         });
@@ -130,8 +163,13 @@ impl InTransit {
             return;
         }
 
-        if let Some((load, position)) = self.load.as_ref().zip(newest) {
-            load.on_answered(position, delay_max, now);
+        if let Some(load) = &self.load {
+            if let Some(position) = newest {
+                load.on_answered(position, delay_max, now);
+            }
+            for position in unneeded {
+                load.on_unneeded(position, delay_max, now);
+            }
         }
 
         // Answers often arrive together, so the rate at most doubles with each.
@@ -146,6 +184,7 @@ impl InTransit {
 
 #[cfg(test)]
 mod tests {
+    use super::Exchange::{Learning, Voting};
     use super::*;
 
     const BYTES: usize = 500_000;
@@ -155,7 +194,7 @@ mod tests {
     }
 
     fn admits(link: &mut InTransit, slot: u64, millis: u64) -> bool {
-        link.admit(Slot::new(slot)..=Slot::new(slot), BYTES, at(millis))
+        link.admit(Voting, Slot::new(slot)..=Slot::new(slot), BYTES, at(millis))
     }
 
     /// Returns the times at which a copy passes, if one is offered every 100 ms.
@@ -174,10 +213,35 @@ mod tests {
     }
 
     #[test]
+    fn only_a_vote_for_a_first_accept_accounts_for_other_groups_frames() {
+        for (frame, slot, answer, has_arrived) in [
+            (Voting, 2, Voting, true),
+            (Voting, 1, Voting, false),
+            (Voting, 2, Learning, false),
+            (Learning, 2, Voting, false),
+            (Learning, 2, Learning, false),
+        ] {
+            let load = LinkLoad::default();
+            let mut link = InTransit::new(Some(load.clone()));
+            assert!(admits(&mut link, 1, 0));
+            link.on_reached(Voting, Slot::new(1), SILENCE_MAX, at(800));
+
+            let other_group = load.on_sent(BYTES, at(800));
+            let slot = Slot::new(slot);
+            assert!(link.admit(frame, slot..=slot, BYTES, at(800)));
+            link.on_reached(answer, slot, SILENCE_MAX, at(810));
+
+            let case = (frame, slot, answer);
+            assert_eq!(load.is_queued(other_group, at(810)), !has_arrived, "{case:?}");
+            assert_eq!(load.room(false, at(810)).bytes > 0, has_arrived, "{case:?}");
+        }
+    }
+
+    #[test]
     fn fast_link_repeats_soon() {
         let mut link = InTransit::default();
         assert!(admits(&mut link, 1, 0));
-        link.on_reached(Slot::new(1), Duration::MAX, at(5));
+        link.on_reached(Voting, Slot::new(1), Duration::MAX, at(5));
         assert_eq!(copies(&mut link, 2, 100..500), [100, 200, 400]);
     }
 
@@ -187,7 +251,7 @@ mod tests {
         assert!(admits(&mut link, 1, 0) && admits(&mut link, 2, 0));
         assert!(!admits(&mut link, 1, 10));
 
-        link.on_reached(Slot::new(2), Duration::MAX, at(900));
+        link.on_reached(Voting, Slot::new(2), Duration::MAX, at(900));
         assert!(admits(&mut link, 1, 900));
     }
 }

@@ -1,9 +1,11 @@
 //! Measures the large frames of all groups that share a link to another host. Rule F9.
 //!
 //! A link delivers in about the order of sending, so the answer to one frame accounts for all earlier
-//! ones. A group that gets no answers therefore cannot make the link seem slow.
+//! ones. A group that gets no answers therefore cannot make the link seem slow. A peer that merely has a
+//! frame's values may have got them elsewhere, which says nothing about the frames before it.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use paxos_core::ids::Time;
@@ -16,10 +18,13 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 /// The time for which a full link keeps its next room for a group with precedence, which polls.
 const RESERVATION: Duration = Duration::from_millis(250);
+/// Further frames count as in transit until a later one is answered.
+const UNNEEDED_FRAMES_MAX: usize = 1024;
 
 /// A frame's place in its link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
+    frame_bytes: u64,
     /// The totals of the link when the frame had been sent.
     sent_bytes: u64,
     arrived_bytes: u64,
@@ -40,6 +45,8 @@ pub(crate) struct LinkRoom {
 struct Totals {
     sent_bytes: u64,
     arrived_bytes: u64,
+    /// The sizes of the frames beyond `arrived_bytes` that await no answer, by their `sent_bytes`.
+    unneeded: BTreeMap<u64, u64>,
     /// The time of the last answer, or of a later frame that found the link empty.
     progress_at: Time,
     /// The delay and the rate of the last answer.
@@ -48,6 +55,25 @@ struct Totals {
     window_bytes: u64,
     /// Until then, only a group with precedence finds room.
     reserved_until: Time,
+}
+
+impl Totals {
+    /// Returns how many of the link's first `sent_bytes` await an answer.
+    fn awaited_bytes(&self, sent_bytes: u64) -> u64 {
+        let unneeded: u64 = self.unneeded.range(..=sent_bytes).map(|(_, bytes)| bytes).sum();
+        sent_bytes.saturating_sub(self.arrived_bytes + unneeded)
+    }
+
+    fn in_transit(&self, now: Time) -> u64 {
+        let is_silent = now.since(self.progress_at) >= SILENCE_MAX;
+        if is_silent { 0 } else { self.awaited_bytes(self.sent_bytes) }
+    }
+
+    fn advance(&mut self, arrived_bytes: u64, now: Time) {
+        self.arrived_bytes = arrived_bytes;
+        self.unneeded.retain(|sent_bytes, _| *sent_bytes > arrived_bytes);
+        self.progress_at = now;
+    }
 }
 
 /// A handle to the measurements of one link. Cheap to clone.
@@ -61,14 +87,14 @@ impl LinkLoad {
 
     pub(crate) fn on_sent(&self, bytes: usize, now: Time) -> Position {
         let mut totals = self.lock();
-        if totals.arrived_bytes == totals.sent_bytes || now.since(totals.progress_at) >= SILENCE_MAX
-        {
-            totals.arrived_bytes = totals.sent_bytes;
-            totals.progress_at = now;
+        if totals.in_transit(now) == 0 {
+            let sent_bytes = totals.sent_bytes;
+            totals.advance(sent_bytes, now);
         }
 
         totals.sent_bytes += bytes as u64;
         Position {
+            frame_bytes: bytes as u64,
             sent_bytes: totals.sent_bytes,
             arrived_bytes: totals.arrived_bytes,
             sent_at: now,
@@ -86,8 +112,7 @@ impl LinkLoad {
         let bytes = u128::from(position.sent_bytes - position.arrived_bytes);
         let rate = u64::try_from(bytes * 1_000_000 / delay.as_micros().max(1)).unwrap_or(u64::MAX);
         totals.measured = Some((delay, rate.max(1)));
-        totals.arrived_bytes = position.sent_bytes;
-        totals.progress_at = now;
+        totals.advance(position.sent_bytes, now);
 
         // An early answer to a light load does not show how much more the link would carry.
         let in_time = u128::from(rate).saturating_mul(delay_max.as_micros()) / 1_000_000;
@@ -95,6 +120,18 @@ impl LinkLoad {
         // A peer may have got a value from another replica, so one answer proves little.
         let grown = totals.window_bytes.max(WINDOW_BYTES_MIN).saturating_mul(2);
         totals.window_bytes = u64::try_from(in_time).unwrap_or(u64::MAX).min(grown).max(kept);
+    }
+
+    /// Records that the peer has a frame's values, from any source. That counts as an answer only if
+    /// no earlier frame awaits one.
+    pub(crate) fn on_unneeded(&self, position: Position, delay_max: Duration, now: Time) {
+        let mut totals = self.lock();
+        if totals.awaited_bytes(position.sent_bytes) <= position.frame_bytes {
+            drop(totals);
+            self.on_answered(position, delay_max, now);
+        } else if totals.unneeded.len() < UNNEEDED_FRAMES_MAX {
+            totals.unneeded.insert(position.sent_bytes, position.frame_bytes);
+        }
     }
 
     /// Returns whether a frame is probably still waiting behind those of other groups.
@@ -110,8 +147,7 @@ impl LinkLoad {
     /// caller with precedence that finds none reserves the next.
     pub(crate) fn room(&self, has_precedence: bool, now: Time) -> LinkRoom {
         let mut totals = self.lock();
-        let is_silent = now.since(totals.progress_at) >= SILENCE_MAX;
-        let in_transit = if is_silent { 0 } else { totals.sent_bytes - totals.arrived_bytes };
+        let in_transit = totals.in_transit(now);
         let (delay, bytes_per_second) =
             totals.measured.unwrap_or((Duration::ZERO, FIRST_BYTES_PER_SECOND));
 
@@ -149,6 +185,8 @@ mod tests {
     /// holds its own large commands back while the links that they need carry more than they have been
     /// seen to deliver in an eighth of the request timeout, beyond the time for a round trip and two
     /// writes. The limit starts at 64 KiB. A group that has sent nothing for a second gets the next room.
+    /// A peer may get a value elsewhere, so only its vote on a first Accept, or its reply to a command,
+    /// shows that earlier frames have arrived.
     #[test]
     fn slow_link_is_full_until_its_queue_is_short() {
         let link = LinkLoad::default();
@@ -175,6 +213,31 @@ mod tests {
 
         assert!(!is_full(&link, 3000));
         assert!(!link.is_queued(unanswered, at(500)));
+    }
+
+    #[test]
+    fn unneeded_frames_leave_the_link_in_any_order() {
+        for order in [[0, 1, 2], [1, 0, 2], [2, 1, 0]] {
+            let link = LinkLoad::default();
+            let positions = [0; 3].map(|millis| link.on_sent(BYTES, at(millis)));
+            for index in order {
+                link.on_unneeded(positions[index], DELAY_MAX, at(1));
+            }
+
+            let room = link.room(false, at(1));
+            assert_eq!(room.delay, Duration::ZERO, "{order:?}");
+            assert!(room.bytes > WINDOW_BYTES_MIN, "{order:?}");
+        }
+    }
+
+    #[test]
+    fn unneeded_frames_are_limited() {
+        let link = LinkLoad::default();
+        link.on_sent(BYTES, at(0));
+        for _ in 0..=UNNEEDED_FRAMES_MAX {
+            link.on_unneeded(link.on_sent(BYTES, at(0)), DELAY_MAX, at(0));
+        }
+        assert_eq!(link.lock().in_transit(at(0)), 2 * BYTES as u64);
     }
 
     #[test]

@@ -29,6 +29,10 @@ const REPLAY_REMEDY: &str = "a member that still has the earlier state and the s
 const REPAIR_REMEDY: &str = "the replica rebuilds its state from a member of its own release; if \
     this lasts, start all members with the newest release, or replace this one";
 
+const TABLES_CHOICE_REMEDY: &str = "start any absent voter, which may decide between the states, \
+    or compare the rows: stop each node in turn, run `paxosctl dump DIR`, and start it again. Then \
+    run `paxosctl keep-state` on the node whose state is right";
+
 fn encode(findings: &Findings) -> Vec<u8> {
     let mut bytes = postcard::to_stdvec(&(VERSION, findings)).expect("findings are plain data");
     // An earlier release ignores these. Only a suspended replica is outranked.
@@ -166,6 +170,7 @@ impl SharedAudit {
         let remedy = match remedy {
             Remedy::PreviousRelease => REPLAY_REMEDY.to_owned(),
             Remedy::Repair => REPAIR_REMEDY.to_owned(),
+            Remedy::Choice if self.subject == Subject::Tables => TABLES_CHOICE_REMEDY.to_owned(),
             Remedy::Choice => format!(
                 "start any absent voter, which may decide between the states, or compare the state \
                  saved in {} with the other nodes' and run `paxosctl keep-state` on the node whose \

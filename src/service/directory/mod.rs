@@ -468,8 +468,10 @@ impl Directory {
         ServiceError::Conflict(format!(
             "{cause}. This node no longer serves, and its data is kept. To join the other side, and \
              give up any writes that only this side has, move {path} away and start this node \
-             again. To keep this data instead, and give up the other side's writes, stop that side \
-             and delete {path}/{REPLICA}/{CONFLICT}"
+             again. To keep this data instead, and give up the other side's writes, stop that \
+             side's nodes, move their directories away, and only then delete \
+             {path}/{REPLICA}/{CONFLICT}. A node that starts with one of those directories can \
+             stop this side again"
         ))
     }
 

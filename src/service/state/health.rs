@@ -155,7 +155,11 @@ impl State {
                 report.add(Diagnosis::of_stopped(error.to_string()).problems);
             }
             Phase::Waiting(reason) => {
-                let remedy = "if it lasts, check the settings and the peers' logs";
+                let remedy = match reason.name {
+                    "conflict" | "no_majority" | "old_voter_silent" | "other_data"
+                    | "superseded" => "choose from the steps above; no timeout ends this wait",
+                    _ => "if it lasts, check the settings and the peers' logs",
+                };
                 report.waiting = Some(reason.name.to_owned());
                 report.add([Problem::unready(
                     "waiting",

@@ -123,7 +123,7 @@ impl Driver {
         }
 
         let state_bytes = self.snapshots.on_disk.as_ref().map_or(0, |on_disk| on_disk.state_bytes);
-        let mebibytes = state_bytes.div_ceil(1 << 20);
+        let mebibytes = state_bytes.div_ceil(1 << 20).max(1);
         self.shared.problems.report(Problem::warning(
             COPY_NEEDS_QUORUM,
             format!(
@@ -131,9 +131,9 @@ impl Driver {
                  copy therefore needs about {mebibytes} MiB free here, and {} MiB there",
                 2 * mebibytes
             ),
-            "start the other replicas, or enlarge the volumes. To let it overwrite its old state \
-             instead, run `paxosctl allow-copy DIR` on this node, which then holds the only \
-             running copy until the transfer ends",
+            "wait if that much is free. Otherwise start the other replicas, or enlarge the \
+             volumes. To let it overwrite its old state instead, run `paxosctl allow-copy DIR` on \
+             this node, which then holds the only running copy until the transfer ends",
         ));
         false
     }

@@ -297,7 +297,8 @@ impl Driver {
         };
         let fitness = current.min(self.handover.fitness);
         // Rule N15.
-        let is_intact = self.shared.is_intact() && !self.is_replacing_state();
+        let is_intact =
+            self.shared.is_intact() && !self.is_replacing_state() && !self.repair.is_fetching();
         let applied = if is_intact { self.shared.applied() } else { Slot::ZERO };
         let report = FitnessReport { fitness, applied, asks };
 

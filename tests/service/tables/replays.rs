@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use paxos::admin::{Answer, Request};
+use paxos::sim::ask_node;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction};
 use paxos::{
     AppNode, ClientError, Consistency, Context, GroupId, Kinds, Opener, Rejection, ServiceError,
@@ -265,6 +267,36 @@ fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
             assert_first_answers(&old[0]).await;
             assert!(!has_alarm(&old[0]));
         }
+    });
+}
+
+/// Regression: the source dropped the image, because the receiver's log had passed its slot.
+#[test]
+fn slow_repair_of_a_voter_that_the_quorum_needs_ends_while_the_log_grows() {
+    simulate(async {
+        let mut cluster = TestCluster::new(3).unwrap();
+        cluster.settings_mut().node.snapshot_receive_bytes_per_second = 2048;
+        let old = cluster.start_tables::<Shop<FIRST>>().await.unwrap();
+        old[1].execute_all((2..300).map(Command::Pay).collect::<Vec<_>>()).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        cluster.stop(1).await;
+        old[0].execute_all(history()).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+
+        cluster.stop(2).await;
+        let returned = cluster.open_tables::<Shop<NEXT>>(1).await.unwrap();
+        let is_disputed = || old[0].health().to_string().contains("`paxosctl dump DIR`");
+        until_within(PATIENCE, "the dispute", is_disputed).await;
+        let answer = ask_node(old[0].probes(), &Request::KeepState).await;
+        assert!(matches!(answer, Ok(Answer::StateKept(_))));
+
+        eventually("the repair", async || {
+            sleep(Duration::from_millis(200)).await;
+            old[0].execute(Command::Expire).await.ok()?.unwrap();
+            (returned.node()?.metrics().states_repaired > 0).then_some(())
+        })
+        .await;
+        assert_first_answers(&returned).await;
     });
 }
 

@@ -10,15 +10,16 @@ use crate::runtime::driver::upgrade::STREAMS;
 use crate::runtime::wire::fitness::FitnessReport;
 
 impl Driver {
-    /// Tells the peers while this replica's state is incomplete, and once more afterwards.
+    /// Tells the peers while this replica's state is incomplete or being repaired, and once more
+    /// afterwards. Otherwise they would drop its image as soon as its log advances.
     pub(super) fn announce_if_stateless(&mut self, now: Time) {
-        let is_incomplete = self.shared.is_incomplete();
+        let needs_state = self.state_wanted_above().is_some();
         let announce_at = &mut self.snapshots.incoming.announce_at;
-        if !announce_at.map_or(is_incomplete, |at| at <= now) {
+        if !announce_at.map_or(needs_state, |at| at <= now) {
             return;
         }
 
-        *announce_at = is_incomplete.then(|| now.after(self.config.election_timeout));
+        *announce_at = needs_state.then(|| now.after(self.config.election_timeout));
         let peers: Vec<_> = self.incarnations.keys().copied().collect();
         for peer in peers {
             self.send_fitness(peer, false, now);

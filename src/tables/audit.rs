@@ -5,6 +5,7 @@
 //! - Nothing here reads the disk, or keeps a reader or a file open.
 
 use core::any::Any;
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
@@ -66,6 +67,7 @@ pub(super) struct Audited {
     /// The state after the last command or copy.
     current: Mutex<(Slot, Arc<Summary>)>,
     audit: OnceLock<Arc<SharedAudit>>,
+    inherited_panic: AtomicU64,
 }
 
 impl Audited {
@@ -73,7 +75,19 @@ impl Audited {
         let tables = schema.own_tables().iter();
         let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
-        Self { program, declared, current, audit: OnceLock::new() }
+        Self {
+            program,
+            declared,
+            current,
+            audit: OnceLock::new(),
+            inherited_panic: AtomicU64::new(0),
+        }
+    }
+
+    /// Reads the last panic of tables that were just opened or restored.
+    pub(super) fn inherit_panic(&self, schema: &Schema, state: &State) -> io::Result<()> {
+        self.inherited_panic.store(panics::last_slot(schema, state)?.number(), Ordering::Relaxed);
+        Ok(())
     }
 
     fn current(&self) -> MutexGuard<'_, (Slot, Arc<Summary>)> {
@@ -162,7 +176,8 @@ impl Replayable for Audited {
     fn fork(&self) -> Option<Box<dyn Replayable>> {
         let current = Mutex::new(self.current().clone());
         let audit = OnceLock::new();
-        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, audit }))
+        let inherited_panic = AtomicU64::new(0);
+        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, audit, inherited_panic }))
     }
 
     fn capture(&self) -> io::Result<Capture> {
@@ -184,6 +199,10 @@ impl Replayable for Audited {
 
     fn machine(&self, _: &[u8]) -> io::Result<Box<dyn Any + Send>> {
         Err(no_second_copy())
+    }
+
+    fn inherited_panic(&self) -> Slot {
+        Slot::new(self.inherited_panic.load(Ordering::Relaxed))
     }
 
     fn observe(&self, audit: &Arc<SharedAudit>) {

@@ -90,6 +90,7 @@ impl<A: TableApp> Tables<A> {
     ) -> io::Result<Self> {
         let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
         let audited = Audited::new(program::<A>(), &store.schema, store.state());
+        audited.inherit_panic(&store.schema, &store.state())?;
         let has_migrations = store.schema.listed_migrations().next().is_some();
         let pacing =
             has_migrations.then(|| Pacing::new(Build::of((store.schema.program)().unwrap_or(0))));
@@ -306,7 +307,7 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
         restored.map_err(SnapshotError::Io)?;
         self.audited.update(self.store.state());
-        Ok(())
+        self.audited.inherit_panic(&self.store.schema, &self.store.state()).map_err(SnapshotError::Io)
     }
 
     async fn restore_in_place(

@@ -6,17 +6,21 @@
 
 use core::any::Any;
 use core::cell::Cell;
-use std::panic;
 use std::sync::Once;
+use std::{io, panic};
+
+use paxos_core::ids::Slot;
 
 use super::progress::{PROGRESS, Progress};
+use super::schema::Schema;
+use super::state::State;
 use super::transaction::Transaction;
 use crate::base::problem::Problem;
 use crate::service::StateDir;
 use crate::types::codec::cbor::fields::hash_bytes;
 use crate::types::error::{PANIC_TAG, panic_message};
 
-/// The note with a hash of the positions of all commands that have panicked.
+/// The note with a hash of the positions of all commands that have panicked, and the slot of the last.
 const POSITIONS: &str = "paxos:panics";
 const PROBLEM: &str = "command_panicked";
 /// A message may quote a whole row.
@@ -38,6 +42,16 @@ pub(super) fn watch_places() {
             previous_hook(info);
         }));
     });
+}
+
+/// Returns the last slot in which a command has panicked, or zero.
+pub(super) fn last_slot(schema: &Schema, state: &State) -> io::Result<Slot> {
+    let table = schema.find(PROGRESS)?;
+    let (key, _) = table.encode_key(POSITIONS)?;
+    let Some(row) = state.row(&key)? else { return Ok(Slot::ZERO) };
+
+    let note = table.decode::<Progress>(&row, false)?.cursor.unwrap_or_default();
+    Ok(Slot::new(note.last_chunk().copied().map_or(0, u64::from_le_bytes)))
 }
 
 /// The panics in the commands of one slot, or since the start.
@@ -73,11 +87,8 @@ impl Transaction {
             self.get(PROGRESS, POSITIONS).and_then(|note| note.cursor).unwrap_or_default();
         positions.extend(self.state.slot.number().to_le_bytes());
         positions.extend(self.commands.to_le_bytes());
-        self.insert(
-            PROGRESS,
-            POSITIONS,
-            &Progress::note(hash_bytes(&positions).to_le_bytes().into()),
-        );
+        let note = [hash_bytes(&positions), self.state.slot.number()].map(u64::to_le_bytes);
+        self.insert(PROGRESS, POSITIONS, &Progress::note(note.concat()));
 
         let place = PLACE
             .take()

@@ -89,6 +89,8 @@ pub(crate) struct Applier<M: StateMachine> {
     auditee: Option<Box<Auditee<M>>>,
     /// The slot of the record that the replay is checked against, or zero.
     recorded_slot: Slot,
+    /// The last slot in the log at the start. It may have been answered, though its commit was not stored.
+    pub(crate) stored_at_start: Slot,
     memory: StateMemory,
     /// What the driver was last told that the state wants.
     schedule: Schedule,
@@ -135,6 +137,7 @@ impl<M: StateMachine> Applier<M> {
             held: None,
             auditee: None,
             recorded_slot: Slot::ZERO,
+            stored_at_start: Slot::ZERO,
             schedule: Schedule::default(),
             has_timer_panicked: false,
             failed_timer: None,
@@ -168,9 +171,6 @@ impl<M: StateMachine> Applier<M> {
             if self.inbox.work.is_empty() {
                 self.inbox.listen().await;
             }
-            if self.held.is_some() {
-                self.release_confirmed();
-            }
             let applied = match self.apply_all().await {
                 Ok(()) if self.inbox.shared.is_damaged() => Box::pin(self.replace_machine()).await,
                 Ok(()) if !self.inbox.reads.is_empty() => self.answer_reads().await,
@@ -181,6 +181,11 @@ impl<M: StateMachine> Applier<M> {
                 // The driver may have stopped already.
                 let _ = self.events_tx.send(WorkerEvent::Failed(reason));
                 break;
+            }
+
+            // Last, because any wait above may have consumed the notice of the confirmation.
+            if self.held.is_some() {
+                self.release_confirmed();
             }
         }
 

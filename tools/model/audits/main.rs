@@ -5,6 +5,7 @@
 
 mod node;
 mod operator;
+mod panics;
 mod round;
 #[allow(dead_code, unused_imports, reason = "the library uses the rest")]
 #[path = "../../../src/base/audit/rules/mod.rs"]
@@ -15,9 +16,10 @@ use std::collections::HashSet;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
+use paxos_core::ids::ReplicaId;
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
-use crate::node::Release;
+use crate::node::{Bug, Release, UNDONE};
 use crate::rules::Subject;
 use crate::world::{Counts, Step, World};
 
@@ -37,21 +39,52 @@ const NONE: Counts = Counts {
 };
 const SMALL: Counts = Counts { steps: 4, audits: 2, trims: 1, lost_disks: 1, joins: 1, ..NONE };
 
+const MIXED: Counts =
+    Counts { steps: 3, commands: 1, faults: 1, records: 1, restarts: 2, choices: 1, ..SMALL };
+const CRASHES: Counts = Counts { steps: 3, audits: 1, faults: 1, restarts: 2, ..NONE };
+
+/// Returns the worlds that a part begins with.
+type Origins = fn(Counts) -> Vec<World>;
+
 /// The part `mixed` has all kinds of steps. The others go further with fewer kinds.
-const PARTS: [(&str, Counts); 6] = [
-    ("small", SMALL),
+const PARTS: [(&str, Origins, Counts); 9] = [
+    ("small", differing, SMALL),
+    ("mixed", differing, MIXED),
+    ("disks", differing, Counts { steps: 5, audits: 3, choices: 1, ..SMALL }),
     (
-        "mixed",
-        Counts { steps: 3, commands: 1, faults: 1, records: 1, restarts: 2, choices: 1, ..SMALL },
+        "restarts",
+        differing,
+        Counts { steps: 4, commands: 1, audits: 2, records: 1, restarts: 2, ..NONE },
     ),
-    ("disks", Counts { steps: 5, audits: 3, choices: 1, ..SMALL }),
-    ("restarts", Counts { steps: 4, commands: 1, audits: 2, records: 1, restarts: 2, ..NONE }),
-    ("upgrades", Counts { steps: 5, restarts: 1, trims: 0, ..SMALL }),
-    ("faults", Counts { steps: 5, commands: 1, audits: 3, faults: 1, choices: 2, ..NONE }),
+    ("upgrades", differing, Counts { steps: 5, restarts: 1, trims: 0, ..SMALL }),
+    (
+        "faults",
+        differing,
+        Counts { steps: 5, commands: 1, audits: 3, faults: 1, choices: 2, ..NONE },
+    ),
+    ("panics", panicking, Counts { restarts: 1, ..MIXED }),
+    ("panics-disks", panicking, Counts { faults: 1, trims: 0, ..SMALL }),
+    ("panics-restarts", panicking, CRASHES),
 ];
 
+fn differing(bounds: Counts) -> Vec<World> {
+    let worlds = |mix| {
+        [Subject::Tables, Subject::App]
+            .map(|subject| World::new(subject, Bug::ReleasesDiffer, mix, bounds))
+    };
+    RELEASES.into_iter().flat_map(worlds).collect()
+}
+
+/// The command panics on any number of voters, with and without the first leader.
+fn panicking(bounds: Counts) -> Vec<World> {
+    let alone = [1, 2].map(|id| (Bug::ReplicaPanics(ReplicaId::new(id)), [0; 3]));
+    let mixes = [[0, 1, 1], [1, 1, 0], [1, 1, 1], [1, 0, 0], [0, 1, 0], [0, 0, 0]];
+    let cases = alone.into_iter().chain(mixes.map(|mix| (Bug::ReleasePanics, mix)));
+    cases.map(|(bug, mix)| World::new(Subject::Tables, bug, mix, bounds)).collect()
+}
+
 struct Audits {
-    releases: &'static [[Release; 3]],
+    origins: Vec<World>,
     bounds: Counts,
     passed: Mutex<HashSet<u64>>,
 }
@@ -68,6 +101,22 @@ impl Audits {
         losses(world.left) != losses(self.bounds)
             || operator::settles(&mut world.clone(), &world.voters)
     }
+
+    /// Returns whether a replica that has panicked alone is silent until the other voters rebuild it.
+    /// After a trim, another voter may have copied its state.
+    fn rebuilds_lone_replica(&self, world: &World) -> bool {
+        let changes = |left: Counts| (left.trims, left.lost_disks, left.choices);
+        if !matches!(world.bug, Bug::ReplicaPanics(_))
+            || changes(world.left) != changes(self.bounds)
+        {
+            return true;
+        }
+
+        let mut next = world.clone();
+        operator::settles(&mut next, &world.members().collect::<Vec<_>>())
+            && next.callers.rejected.is_empty()
+            && next.nodes.values().all(|node| !node.state.effects.contains(&UNDONE))
+    }
 }
 
 impl Model for Audits {
@@ -75,9 +124,7 @@ impl Model for Audits {
     type Action = Step;
 
     fn init_states(&self) -> Vec<World> {
-        let worlds =
-            |subject| self.releases.iter().map(move |mix| World::new(subject, *mix, self.bounds));
-        [Subject::Tables, Subject::App].into_iter().flat_map(worlds).collect()
+        self.origins.clone()
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
@@ -98,8 +145,15 @@ impl Model for Audits {
             Property::<Self>::always("compared replicas serve one state", |_, world| {
                 !world.has_kept_two_states
             }),
+            Property::<Self>::always("most voters have undone a rejected command", |_, world| {
+                !world.callers.has_rejected_early
+            }),
+            Property::<Self>::always("only a choice applies a rejected command", |_, world| {
+                !world.callers.has_revived_command
+            }),
+            Property::always("a replica that panics alone is rebuilt", Self::rebuilds_lone_replica),
             Property::<Self>::always(
-                "health leads back to service, and keeps those two promises",
+                "health leads back to service, and keeps those promises",
                 Self::has_no_dead_end,
             ),
             Property::always(
@@ -111,8 +165,8 @@ impl Model for Audits {
 }
 
 /// Returns the number of worlds, or `None` after it has printed the steps that break a promise.
-fn check(releases: &'static [[Release; 3]], bounds: Counts) -> Option<usize> {
-    let checker = Audits { releases, bounds, passed: Mutex::default() }
+fn check(origins: Vec<World>, bounds: Counts) -> Option<usize> {
+    let checker = Audits { origins, bounds, passed: Mutex::default() }
         .checker()
         .finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_dfs().join();
@@ -131,14 +185,14 @@ fn check(releases: &'static [[Release; 3]], bounds: Counts) -> Option<usize> {
 fn main() -> ExitCode {
     let wanted = std::env::args().nth(1);
     let mut parts = PARTS.to_vec();
-    parts.retain(|(name, _)| wanted.as_ref().is_none_or(|wanted| wanted == name));
+    parts.retain(|(name, ..)| wanted.as_ref().is_none_or(|wanted| wanted == name));
     if parts.is_empty() {
-        println!("usage: audit-model [{}]", PARTS.map(|(name, _)| name).join("|"));
+        println!("usage: audit-model [{}]", PARTS.map(|(name, ..)| name).join("|"));
         return ExitCode::from(2);
     }
 
-    for (name, bounds) in parts {
-        let Some(worlds) = check(&RELEASES, bounds) else { return ExitCode::FAILURE };
+    for (name, origins, bounds) in parts {
+        let Some(worlds) = check(origins(bounds), bounds) else { return ExitCode::FAILURE };
         println!("{name}: the promises hold in all {worlds} worlds within {bounds:?}");
     }
     ExitCode::SUCCESS
@@ -146,5 +200,23 @@ fn main() -> ExitCode {
 
 #[test]
 fn promises_hold_with_a_lost_disk_a_joiner_and_a_trimmed_log() {
-    assert!(check(&RELEASES[..1], SMALL) > Some(1000));
+    assert!(check(differing(SMALL)[..2].to_vec(), SMALL) > Some(1000));
+}
+
+#[test]
+fn promises_hold_with_a_panic_a_restart_and_a_joiner() {
+    let bounds = Counts { steps: 2, audits: 2, restarts: 1, joins: 1, ..NONE };
+    assert!(check(panicking(bounds)[1..3].to_vec(), bounds) > Some(100));
+}
+
+#[test]
+fn observer_does_not_outweigh_an_absent_voter_that_has_rejected_a_command() {
+    let [first, second, third, joiner] = [1, 2, 3, 4].map(ReplicaId::new);
+    let mut world = World::new(Subject::Tables, Bug::ReleasePanics, [1, 1, 0], NONE);
+    world.take(&Step::Join { release: 0, replaces: false });
+    world.take(&Step::Audit(vec![first, second], Some(world::Fault::LostFrames(first))));
+    world.take(&Step::Audit(vec![first, third, joiner], None));
+
+    assert!(world.nodes[&first].state.effects.contains(&UNDONE));
+    assert!(operator::restores_service(&world, &mut HashSet::new()));
 }

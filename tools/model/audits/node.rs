@@ -1,16 +1,30 @@
 //! One replica: its real [`Standing`], with a model of its state machine and its files.
 
-use paxos_core::ids::{Incarnation, Slot};
+use paxos_core::ids::{Incarnation, ReplicaId, Slot};
 
 use crate::rules::{
     FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Standing, Subject,
 };
 
-/// Either of two releases, which give every command but the first a different effect.
+/// Either of two releases.
 pub(crate) type Release = u8;
 
 /// A state, as the effect of each of its commands. It descends from its prefixes.
-pub(crate) type Effects = Vec<Release>;
+pub(crate) type Effects = Vec<u8>;
+
+/// The effect of a command that has panicked.
+pub(crate) const UNDONE: u8 = 2;
+
+/// What goes wrong in every command but the first.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Bug {
+    /// Each release gives it another effect.
+    ReleasesDiffer,
+    /// It panics in release 1.
+    ReleasePanics,
+    /// It panics on this replica, until that restarts.
+    ReplicaPanics(ReplicaId),
+}
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct State {
@@ -20,10 +34,10 @@ pub(crate) struct State {
 
 impl State {
     /// Applies the log up to `slot`. `commands` has the slot of each command.
-    pub(crate) fn advance(&mut self, commands: &[Slot], slot: Slot, release: Release) {
+    pub(crate) fn advance(&mut self, commands: &[Slot], slot: Slot, effect: u8) {
         let count = commands.iter().filter(|command| **command <= slot).count();
         for index in self.effects.len()..count {
-            self.effects.push(if index == 0 { 0 } else { release });
+            self.effects.push(if index == 0 { 0 } else { effect });
         }
         self.slot = self.slot.max(slot);
     }
@@ -32,8 +46,15 @@ impl State {
         commands[..self.effects.len()].last().copied().unwrap_or_default()
     }
 
+    fn last_panic(&self, commands: &[Slot]) -> Slot {
+        self.effects
+            .iter()
+            .rposition(|effect| *effect == UNDONE)
+            .map_or(Slot::ZERO, |index| commands[index])
+    }
+
     pub(crate) fn fingerprint(&self, release: Release) -> Fingerprint {
-        let digest = self.effects.iter().fold(1, |digest, effect| digest * 2 + u64::from(*effect));
+        let digest = self.effects.iter().fold(1, |digest, effect| digest * 3 + u64::from(*effect));
         let field = FieldDigest { path: 0, form: 0, portable: Some(digest), exact: None };
         let schema = Some(Fingerprint::TABLES_SCHEMA);
         Fingerprint { program: Some(release.into()), schema, explicit: None, fields: vec![field] }
@@ -49,6 +70,9 @@ pub(crate) struct Record {
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Node {
+    bug: Bug,
+    /// The effect that this incarnation gives a command.
+    pub(crate) effect: u8,
     pub(crate) release: Release,
     pub(crate) incarnation: Incarnation,
     pub(crate) standing: Standing,
@@ -64,9 +88,21 @@ pub(crate) struct Node {
     recorded_confirmed: Effects,
 }
 
+impl Bug {
+    fn effect(self, release: Release) -> u8 {
+        match self {
+            Self::ReleasesDiffer => release,
+            Self::ReleasePanics => release * UNDONE,
+            Self::ReplicaPanics(_) => 0,
+        }
+    }
+}
+
 impl Node {
-    pub(crate) fn empty(subject: Subject, release: Release) -> Self {
+    pub(crate) fn empty(subject: Subject, bug: Bug, release: Release) -> Self {
         Self {
+            bug,
+            effect: bug.effect(release),
             release,
             incarnation: Incarnation::first(0),
             standing: Standing::new(subject, Findings::default(), Slot::ZERO),
@@ -81,7 +117,22 @@ impl Node {
     }
 
     pub(crate) fn serves(&self) -> bool {
-        !self.standing.is_diverged() && !self.standing.is_unverified()
+        !self.standing.is_diverged()
+            && !self.standing.is_unverified()
+            && self.standing.unconfirmed_panic().is_none()
+    }
+
+    /// Applies the log up to `slot`. Tables are stored after each panic.
+    pub(crate) fn advance(&mut self, commands: &[Slot], slot: Slot) {
+        let new = commands.iter().skip(self.state.effects.len());
+        for &command in new.take_while(|command| **command <= slot) {
+            self.state.advance(commands, command, self.effect);
+            if self.state.effects.last() == Some(&UNDONE) {
+                self.standing.on_panic(command);
+                self.write_snapshot();
+            }
+        }
+        self.state.slot = self.state.slot.max(slot);
     }
 
     pub(crate) fn write_record(&mut self, commands: &[Slot]) {
@@ -129,12 +180,13 @@ impl Node {
         let findings = self.standing.findings.clone();
         self.standing = Standing::new(self.standing.subject(), findings, self.snapshot.slot);
         self.release = release;
+        self.effect = self.bug.effect(release);
         self.incarnation = self.incarnation.following(0);
         self.state.clone_from(&self.snapshot);
         self.markers.clear();
         self.confirmed.clone_from(&self.recorded_confirmed);
 
-        let expected = self.record.as_ref().filter(|record| {
+        let expected = self.record.clone().filter(|record| {
             self.standing.on_record_found(RecordHead {
                 slot: record.state.slot,
                 was_confirmed: record.was_confirmed,
@@ -145,16 +197,25 @@ impl Node {
             self.standing.on_past_found(slot, past);
         }
 
-        self.state.advance(commands, applied, release);
+        let recorded = self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot);
+        self.standing.on_panic_found(self.state.last_panic(commands), recorded);
+        // Without panics, this would only multiply the worlds.
+        if self.effect == UNDONE {
+            self.standing.on_log_found(applied, self.record.is_some());
+        }
+
         if let Some(record) = expected {
+            self.advance(commands, record.state.slot);
             let is_same = self.state.effects.starts_with(&record.state.effects);
             let replayed = if is_same { Replayed::Same } else { Replayed::Changed(String::new()) };
             self.standing.on_replayed(replayed);
         }
+        self.advance(commands, applied);
     }
 
-    pub(crate) fn restore(&mut self, state: State) {
+    pub(crate) fn restore(&mut self, commands: &[Slot], state: State) {
         self.standing.on_restored(state.slot);
+        self.standing.on_panic_found(state.last_panic(commands), Slot::ZERO);
         self.write_past(Slot::ZERO);
         self.markers.retain(|(slot, _)| *slot > state.slot);
         self.snapshot.clone_from(&state);

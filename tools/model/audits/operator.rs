@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use paxos_core::ids::ReplicaId;
 
+use crate::node::Bug;
 use crate::rules::Remedy;
 use crate::world::{Step, World};
 
@@ -27,7 +28,9 @@ pub(crate) fn restores_service(world: &World, passed: &mut HashSet<u64>) -> bool
 
 /// Returns whether audits alone make all of these replicas serve.
 pub(crate) fn settles(world: &mut World, running: &[ReplicaId]) -> bool {
-    (0..AUDITS_MAX).any(|_| {
+    // A copy with a panic needs one more, to confirm it.
+    let audits = AUDITS_MAX + usize::from(world.bug != Bug::ReleasesDiffer);
+    (0..audits).any(|_| {
         world.take(&Step::Audit(running.to_vec(), None));
         running.iter().all(|id| world.nodes[id].serves() && !world.is_behind(*id))
     })
@@ -35,7 +38,7 @@ pub(crate) fn settles(world: &mut World, running: &[ReplicaId]) -> bool {
 
 fn follow_health(world: &mut World, running: &[ReplicaId], remedies: usize) -> bool {
     if settles(world, running) {
-        return !world.has_replaced_confirmed_state && !world.has_kept_two_states;
+        return !world.has_broken_promise();
     }
     let Some(remedies) = remedies.checked_sub(1) else { return false };
 
@@ -62,7 +65,8 @@ fn follow_health(world: &mut World, running: &[ReplicaId], remedies: usize) -> b
 
     for id in rollbacks {
         let node = &world.nodes[&id];
-        let release = node.record.as_ref().map_or(node.release, |record| record.release);
+        let unrecorded = if world.bug == Bug::ReleasePanics { 0 } else { node.release };
+        let release = node.record.as_ref().map_or(unrecorded, |record| record.release);
         world.take(&Step::Restart { id, release, is_clean: true });
     }
     follow_health(world, running, remedies)

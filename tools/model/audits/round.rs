@@ -227,7 +227,7 @@ impl<'a> Round<'a> {
                     self.world.node(id).markers.clear();
                     continue;
                 };
-                self.world.node(id).restore(state);
+                self.world.restore(id, state);
             }
 
             while !self.world.nodes[&id].markers.is_empty() {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use paxos_core::ids::{ReplicaId, Slot};
 
-use crate::node::{Effects, Node, Release, State};
+use crate::node::{Bug, Effects, Node, Release, State, UNDONE};
+use crate::panics::Callers;
 use crate::round::Round;
 use crate::rules::Subject;
 
@@ -93,6 +94,7 @@ impl Counts {
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct World {
     pub(crate) subject: Subject,
+    pub(crate) bug: Bug,
     /// The replicas that have their disks.
     pub(crate) nodes: BTreeMap<ReplicaId, Arc<Node>>,
     pub(crate) voters: Vec<ReplicaId>,
@@ -102,18 +104,22 @@ pub(crate) struct World {
     pub(crate) trimmed: Slot,
     pub(crate) left: Counts,
     /// For the checker only: the states that an operator has chosen, and what has gone wrong.
-    chosen: Vec<Effects>,
+    pub(crate) chosen: Vec<Effects>,
+    /// The state on the lost disk, if a command was undone in it.
+    pub(crate) lost_state: Effects,
+    pub(crate) callers: Callers,
     pub(crate) has_replaced_confirmed_state: bool,
     pub(crate) has_kept_two_states: bool,
 }
 
 impl World {
     /// Returns voters that have confirmed and recorded one command, and have yet to apply a second.
-    pub(crate) fn new(subject: Subject, releases: [Release; 3], left: Counts) -> Self {
+    pub(crate) fn new(subject: Subject, bug: Bug, releases: [Release; 3], left: Counts) -> Self {
         let voters = [1, 2, 3].map(ReplicaId::new);
-        let nodes = releases.map(|release| Arc::new(Node::empty(subject, release)));
+        let nodes = releases.map(|release| Arc::new(Node::empty(subject, bug, release)));
         let mut world = Self {
             subject,
+            bug,
             nodes: voters.into_iter().zip(nodes).collect(),
             voters: voters.to_vec(),
             commands: Vec::new(),
@@ -121,15 +127,28 @@ impl World {
             trimmed: Slot::ZERO,
             left,
             chosen: Vec::new(),
+            lost_state: Effects::new(),
+            callers: Callers::default(),
             has_replaced_confirmed_state: false,
             has_kept_two_states: false,
         };
+
+        if let Bug::ReplicaPanics(id) = bug {
+            world.node(id).effect = UNDONE;
+        }
 
         let first = [Step::Command, Step::Audit(voters.to_vec(), None)];
         for step in first.into_iter().chain(voters.map(Step::Record)).chain([Step::Command]) {
             world.take(&step).expect("a healthy group can take these steps");
         }
         world
+    }
+
+    pub(crate) fn has_broken_promise(&self) -> bool {
+        self.has_replaced_confirmed_state
+            || self.has_kept_two_states
+            || self.callers.has_rejected_early
+            || self.callers.has_revived_command
     }
 
     pub(crate) fn node(&mut self, id: ReplicaId) -> &mut Node {
@@ -158,7 +177,11 @@ impl World {
         let nodes = self.members().map(|id| (id, ids.contains(&id).then(|| &self.nodes[&id])));
         let nodes: Vec<_> = nodes.collect();
         let facts = (nodes, &self.voters, &self.commands, self.trimmed, &self.chosen);
-        BuildHasherDefault::<DefaultHasher>::new().hash_one(facts)
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((
+            facts,
+            &self.lost_state,
+            &self.callers,
+        ))
     }
 
     /// Returns each set of replicas that is not empty.
@@ -233,9 +256,14 @@ impl World {
                 let ids = ids.collect::<Option<Vec<_>>>()?;
                 self.trimmed = self.is_quorum(&ids).then_some(self.end)?;
             }
-            Step::LoseDisk(id) => drop(self.nodes.remove(&id)),
+            Step::LoseDisk(id) => {
+                let effects = &self.nodes.remove(&id)?.state.effects;
+                if effects.contains(&UNDONE) {
+                    self.lost_state.clone_from(effects);
+                }
+            }
             Step::Join { release, replaces } => {
-                self.nodes.insert(JOINER, Arc::new(Node::empty(self.subject, release)));
+                self.nodes.insert(JOINER, Arc::new(Node::empty(self.subject, self.bug, release)));
                 if replaces {
                     self.take(&Step::Remove)?;
                 }
@@ -249,10 +277,12 @@ impl World {
                 self.chosen.push(node.standing.choose().then(|| node.state.effects.clone())?);
             }
         }
+        self.answer_callers();
         Some(())
     }
 
     fn audit(&mut self, running: &[ReplicaId], fault: Option<Fault>, end: Slot) -> Option<()> {
+        self.note_forgotten(running);
         Round::run(self, running, fault)?;
         let last = self.end;
         for id in running {
@@ -273,7 +303,7 @@ impl World {
 
     pub(crate) fn advance(&mut self, id: ReplicaId, slot: Slot) {
         let node = self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk");
-        node.state.advance(&self.commands, slot, node.release);
+        node.advance(&self.commands, slot);
     }
 
     /// Returns the digest of a replay from a confirmed snapshot, or from the initial state.
@@ -283,13 +313,14 @@ impl World {
             node.standing.is_confirmed() && node.confirmed.starts_with(&node.snapshot.effects);
         let initial = (self.trimmed == Slot::ZERO).then(State::default);
         let mut state = is_agreed.then(|| node.snapshot.clone()).or(initial)?;
-        state.advance(&self.commands, node.state.slot, node.release);
+        state.advance(&self.commands, node.state.slot, node.effect);
         Some(state.fingerprint(node.release).digest())
     }
 
     pub(crate) fn note_confirmed(&mut self, id: ReplicaId) {
         let node = self.node(id);
         node.confirmed.clone_from(&node.state.effects);
+        self.check_rejections(id);
     }
 
     pub(crate) fn repair(&mut self, id: ReplicaId, state: State) {
@@ -297,8 +328,12 @@ impl World {
         let is_allowed = descends(&self.nodes[&id].confirmed) || self.chosen.iter().any(descends);
         self.has_replaced_confirmed_state |= !is_allowed;
 
-        let node = self.node(id);
-        node.restore(state);
-        node.standing.on_repaired();
+        self.restore(id, state);
+        self.node(id).standing.on_repaired();
+    }
+
+    pub(crate) fn restore(&mut self, id: ReplicaId, state: State) {
+        let node = self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk");
+        node.restore(&self.commands, state);
     }
 }

@@ -105,24 +105,31 @@ fn are_most_voters(group: &impl Group, ids: impl Iterator<Item = ReplicaId>) -> 
 impl Check {
     fn verdict(&self, group: &impl Group, subject: Subject, may_guess: bool) -> Verdict {
         let is_absent = |id: &ReplicaId| !self.reports.contains_key(id) && group.is_voter(*id);
-        let absent = group.members().filter(is_absent).count();
+        let mut absent = group.members().filter(is_absent).count();
+        // The absent voters may have confirmed a panic, so observers must not outweigh them.
+        let panicked = || self.reports.keys().copied().filter(|id| self.reports[id].has_panicked());
+        let possible = panicked().chain(group.members().filter(is_absent));
+        if absent > 0 && panicked().next().is_some() && are_most_voters(group, possible) {
+            absent += self.reports.keys().filter(|id| !group.is_voter(**id)).count();
+        }
+
         let members = group.members().count();
         let leader = group.id();
         let mut verdict =
             Verdict::of(&self.reports, Electorate { subject, members, absent, leader, may_guess });
 
-        // The service waits for this confirmation, so an absent learner must not prevent it.
+        // Rule H22. Observers neither delay this confirmation nor take a voter's place in it.
         let kept = || verdict.kept.iter().map(|(id, _)| *id);
-        let ends_wait =
-            kept().any(|id| self.reports[&id].has_panicked) && are_most_voters(group, kept());
-        verdict.has_majority |= ends_wait;
+        if kept().any(|id| self.reports[&id].has_panicked()) {
+            verdict.has_majority = are_most_voters(group, kept());
+        }
         verdict
     }
 
     /// Returns whether most voters have stopped serving after a panic, until this check ends.
     fn holds_up_service(&self, group: &impl Group) -> bool {
         let waiting =
-            self.reports.iter().filter(|(_, own)| own.has_panicked && own.served_through() > 0);
+            self.reports.iter().filter(|(_, own)| own.has_panicked() && own.served_through() > 0);
         are_most_voters(group, waiting.map(|(id, _)| *id))
     }
 
@@ -269,7 +276,7 @@ impl Auditor {
                 // An operator may have chosen the state since, or a command may have panicked.
                 Some(report) if report.is_diverged => !is_chosen(report),
                 Some(report) => {
-                    report.was_confirmed && !report.has_panicked && applied > check.slot
+                    report.was_confirmed && !report.has_panicked() && applied > check.slot
                 }
                 // A copy may have taken it past the check.
                 None => applied >= check.slot,

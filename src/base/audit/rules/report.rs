@@ -145,9 +145,12 @@ pub(crate) struct Report {
     /// Whether the replica has applied no command since its last confirmation.
     #[serde(skip)]
     pub(crate) is_idle: bool,
-    /// Whether a command has panicked, and the replica has answered nothing since.
+    /// The slot of the panic whose confirmation the replica waits for.
     #[serde(skip)]
-    pub(crate) has_panicked: bool,
+    pub(crate) panicked_at: Option<u64>,
+    /// Whether that was before the tables were opened or copied.
+    #[serde(skip)]
+    pub(crate) is_panic_inherited: bool,
     /// Whether an earlier incarnation was suspended, and no verdict has followed. It is not sent.
     #[serde(skip)]
     pub(crate) started_suspended: bool,
@@ -165,6 +168,10 @@ impl Report {
         let is_in_use = (!self.is_diverged || is_suspended) && changed_at.is_none();
         let served = if self.was_confirmed { Self::SERVING } else { unchanged_at };
         self.past.as_ref().map_or(0, Past::latest).max(if is_in_use { served } else { 0 })
+    }
+
+    pub(crate) fn has_panicked(&self) -> bool {
+        self.panicked_at.is_some()
     }
 
     /// Returns whether the state rests only on this incarnation's replay of the whole log.
@@ -205,8 +212,8 @@ pub(crate) enum AuditFrame {
     ReportOfTables(Box<Report>, Box<Evidence>, u64),
     /// The receiver's tables may serve.
     Verified,
-    /// With the report's `past`, `is_outranked`, `is_idle` and `has_panicked`.
-    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, [bool; 3]),
+    /// With the report's `past`, `is_outranked`, `is_idle`, `is_panic_inherited` and `panicked_at`.
+    ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, [bool; 3], Option<u64>),
     /// Like `Confirmed`, with the receiver's new past.
     ConfirmedWithPast(Past),
     /// The past that the receiver has once this check has repaired it.
@@ -225,16 +232,15 @@ impl AuditFrame {
     pub(super) fn of_report(mut report: Box<Report>, subject: Subject, version: Version) -> Self {
         let evidence = Box::new(report.evidence.unwrap_or_default());
         let past = report.past.take();
-        let Report { is_outranked, is_idle, has_panicked, .. } = *report;
+        let panicked_at = report.panicked_at;
+        let flags = [report.is_outranked, report.is_idle, report.is_panic_inherited];
         // Release 0.1.5 counts the other party to a dispute as serving, so a restart must not lose it.
         let served_through = match report.served_through() {
             1.. if report.started_suspended => Report::SERVING,
             slot => slot,
         };
         match (version, subject) {
-            (Version::Pasts, _) => {
-                Self::ReportWithPast(report, evidence, past, [is_outranked, is_idle, has_panicked])
-            }
+            (Version::Pasts, _) => Self::ReportWithPast(report, evidence, past, flags, panicked_at),
             (Version::Evidence, Subject::Tables) => {
                 Self::ReportOfTables(report, evidence, served_through)
             }
@@ -255,13 +261,15 @@ impl AuditFrame {
                 let was_confirmed = served_through == Report::SERVING && is_credible;
                 Some(Report { evidence: Some(*evidence), was_confirmed, ..*report })
             }
-            Self::ReportWithPast(report, evidence, past, [is_outranked, is_idle, has_panicked]) => {
+            Self::ReportWithPast(report, evidence, past, flags, panicked_at) => {
+                let [is_outranked, is_idle, is_panic_inherited] = flags;
                 Some(Report {
                     evidence: Some(*evidence),
                     past,
                     is_outranked,
                     is_idle,
-                    has_panicked,
+                    panicked_at,
+                    is_panic_inherited,
                     ..*report
                 })
             }
@@ -342,10 +350,11 @@ mod tests {
                 Box::new(evidence),
                 Some(past),
                 [true, false, true],
+                Some(8),
             )
         };
         let bytes = with_past(Report::default(), past.clone()).encode();
-        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1, 0, 1]);
+        assert_eq!(bytes, [7, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 1, 1, 2, 9, 1, 0, 1, 1, 8]);
         assert_eq!(AuditFrame::ConfirmedWithPast(past.clone()).encode(), [8, 1, 2, 9]);
         assert_eq!(AuditFrame::PastOfSource(Some(past.clone())).encode(), [9, 1, 1, 2, 9]);
 

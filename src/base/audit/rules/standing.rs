@@ -154,6 +154,8 @@ pub(crate) struct Standing {
     is_unverified: bool,
     /// The first slot in which a command has panicked since the last confirmed check.
     unconfirmed_panic: Option<Slot>,
+    /// Whether that panic came with the stored or copied tables, so its caller may have been told.
+    is_panic_inherited: bool,
     /// The last slot whose commands another program may have answered before this start.
     foreign_through: Slot,
     started_suspended: bool,
@@ -206,10 +208,10 @@ impl Standing {
         };
     }
 
-    /// Takes the last slot that was committed at the start, after any [`Standing::on_record_found`].
-    pub(crate) fn on_log_found(&mut self, committed: Slot, has_record: bool) {
+    /// Takes the last slot that the log had at the start, after any [`Standing::on_record_found`].
+    pub(crate) fn on_log_found(&mut self, last: Slot, has_record: bool) {
         if self.is_upgraded || !has_record {
-            self.foreign_through = committed;
+            self.foreign_through = last;
         }
     }
 
@@ -221,6 +223,17 @@ impl Standing {
         self.unconfirmed_panic.get_or_insert(slot);
         if let Some(answer) = &mut self.answer {
             answer.later_panic.get_or_insert(slot);
+        }
+    }
+
+    /// Takes the last panic in tables that were opened or copied, or zero. Only a record of that slot
+    /// or a later one shows that it was confirmed. Rule H22.
+    pub(crate) fn on_panic_found(&mut self, slot: Slot, recorded: Slot) {
+        // The tables of a backup may come from a longer log.
+        let slot = slot.min(self.restored);
+        if slot > recorded {
+            self.unconfirmed_panic = Some(slot);
+            self.is_panic_inherited = true;
         }
     }
 
@@ -405,7 +418,8 @@ impl Standing {
             past: self.past.clone(),
             is_outranked,
             is_idle: self.confirmed_command == Some(last_command),
-            has_panicked: self.unconfirmed_panic.is_some(),
+            panicked_at: self.unconfirmed_panic.map(Slot::number),
+            is_panic_inherited: self.is_panic_inherited,
             started_suspended: self.started_suspended,
         }
     }
@@ -521,6 +535,7 @@ impl Standing {
         self.restored = slot;
         self.answer = None;
         self.unconfirmed_panic = None;
+        self.is_panic_inherited = false;
         self.is_confirmed = false;
         self.confirmed_command = None;
         self.is_unverified = self.subject == Subject::Tables;
@@ -551,6 +566,7 @@ impl Standing {
         };
         answer.keeps_choice = false;
         self.unconfirmed_panic = answer.later_panic;
+        self.is_panic_inherited = false;
         self.confirmed_command = Some(answer.last_command);
         self.is_confirmed = true;
         self.set_past(past);

@@ -166,15 +166,20 @@ fn mark_unshared_panics(candidates: &mut [Candidate<'_>]) {
     let all = candidates.to_vec();
     let has_served_on = |one: &&Candidate<'_>| {
         let is_in_doubt = one.has_lost || one.is_changed || one.is_outranked;
-        one.report.was_confirmed && !one.report.has_panicked && !is_in_doubt
+        one.report.was_confirmed && !one.report.has_panicked() && !is_in_doubt
     };
-    let has_waited =
-        |one: &&Candidate<'_>| one.report.has_panicked || one.report.served_through() == 0;
+    let has_own_panic =
+        |one: &&Candidate<'_>| one.report.has_panicked() && !one.report.is_panic_inherited;
+    // Of the tables that inherit a panic, only repaired ones are confirmed, and they have not restarted.
+    let is_copy = |report: &Report| report.is_panic_inherited && report.was_confirmed;
+    let has_waited = |one: &&Candidate<'_>| {
+        has_own_panic(one) || is_copy(one.report) || one.report.served_through() == 0
+    };
 
     for candidate in candidates {
         let (rivals, allies): (Vec<&Candidate<'_>>, Vec<_>) =
             all.iter().partition(|other| candidate.state.differs_from(other.state));
-        candidate.is_outranked |= allies.iter().any(|ally| ally.report.has_panicked)
+        candidate.is_outranked |= allies.iter().any(has_own_panic)
             && allies.iter().all(has_waited)
             && rivals.iter().any(has_served_on);
     }
@@ -195,9 +200,13 @@ fn contenders<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec<Candi
     // Removing the absent voters of a dispute is no evidence, so a tie remains one.
     let is_dispute = ranked.iter().all(|one| one.evidence.is_suspended);
     let absent = electorate.absent.max(usize::from(is_dispute));
+    // Even a replay may have confirmed a later panic, which an absent voter has told its caller.
+    let confirmed = best.report.past.as_ref().map_or(u64::MAX, Past::latest);
+    let may_have_counted =
+        |report: &Report| !report.is_fresh_replay() || report.panicked_at > Some(confirmed);
     // An absent voter may show that the best state went wrong after its confirmation.
     let has_claim = |other: &Candidate<'_>| {
-        !other.yields(electorate) || electorate.absent > 0 && !other.report.is_fresh_replay()
+        !other.yields(electorate) || electorate.absent > 0 && may_have_counted(other.report)
     };
     let could_win = |other: &Candidate<'_>| {
         (other.has_lost, other.is_lossy) == (best.has_lost, best.is_lossy)

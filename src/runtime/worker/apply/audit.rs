@@ -272,7 +272,11 @@ impl<M: StateMachine> Applier<M> {
         self.forget_replay();
         let Some(auditee) = &mut self.auditee else { return };
         auditee.note_ignored_fields(&self.inbox.shared);
-        auditee.audit.change(|standing| standing.on_restored(self.applied));
+        let panic = auditee.records.recorder.state().inherited_panic();
+        auditee.audit.change(|standing| {
+            standing.on_restored(self.applied);
+            standing.on_panic_found(panic, Slot::ZERO);
+        });
         self.store_standing_or_warn().await;
     }
 

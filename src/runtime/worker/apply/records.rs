@@ -62,7 +62,14 @@ impl<M: StateMachine> Applier<M> {
             let initial = initial.filter(|image| image.len() <= INITIAL_BYTES_MAX);
             Ok((initial, recorder.load()?))
         };
-        let (initial, record) = match on_thread(load).await {
+        let loaded = on_thread(load).await;
+
+        let stored = loaded.as_ref().ok().and_then(|(_, record)| record.as_ref());
+        let recorded_slot = stored.map_or(Slot::ZERO, |stored| stored.slot);
+        let panic = auditee.records.recorder.state().inherited_panic();
+        auditee.audit.change(|standing| standing.on_panic_found(panic, recorded_slot));
+
+        let (initial, record) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => return self.report_unchecked(&error),
         };
@@ -70,8 +77,8 @@ impl<M: StateMachine> Applier<M> {
         auditee.records.initial = initial.map(Bytes::from);
         auditee.records.is_found = record.is_some();
         if !auditee.records.accepts_change {
-            let committed = self.inbox.shared.committed_at_start;
-            auditee.audit.change(|standing| standing.on_log_found(committed, record.is_some()));
+            let last = self.stored_at_start;
+            auditee.audit.change(|standing| standing.on_log_found(last, record.is_some()));
         }
         if let Some(Stored { slot, record, .. }) = record.filter(|stored| stored.is_replayed) {
             auditee.records.expected = record;

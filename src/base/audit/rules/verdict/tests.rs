@@ -252,3 +252,33 @@ fn lossy_state_cannot_be_chosen_over_a_complete_one() {
     let chosen = Evidence { is_suspended: true, is_chosen: true, ..Evidence::default() };
     assert!(kept(5, &[with(chosen, lossy(&[1])), state(&[2]), state(&[3])]).is_empty());
 }
+
+/// **H23** Tables that have answered nothing since their panic lose to confirmed tables that have applied the command,
+/// whatever their numbers. A panic in a slot that was committed before the start, under another or an unknown
+/// program, counts as a changed replay.
+#[test]
+fn h23_majority_that_has_panicked_loses_unless_it_may_have_told_the_caller() {
+    let kept = |undone: &Report, applied: &Report| {
+        kept_of(Subject::Tables, 3, &[undone.clone(), undone.clone(), applied.clone()])
+    };
+    let undone = Report { panicked_at: Some(7), ..confirmed(&[5], 200) };
+    let serving = Report { was_confirmed: true, ..confirmed(&[5], 100) };
+
+    let copy = Report { is_panic_inherited: true, was_confirmed: true, ..undone.clone() };
+    assert_eq!(kept_of(Subject::Tables, 3, &[undone.clone(), copy, serving.clone()]), [3]);
+    assert_eq!(kept(&undone, &serving), [3]);
+    assert_eq!(kept(&undone, &confirmed(&[5], 100)), [1, 2]);
+    assert_eq!(kept(&confirmed(&[9], 200), &serving), [1, 2]);
+    assert_eq!(kept(&Report { is_panic_inherited: true, ..undone }, &serving), [1, 2]);
+}
+
+#[test]
+fn replay_that_has_panicked_waits_for_the_absent_voter_unless_the_command_was_confirmed() {
+    let kept = |slot| {
+        let serving = Report { was_confirmed: true, ..confirmed(&[5], 100) };
+        kept_of(Subject::Tables, 3, &[serving, Report { panicked_at: Some(slot), ..state(&[200]) }])
+    };
+
+    assert_eq!(kept(4), [1]);
+    assert!(kept(6).is_empty());
+}

@@ -75,6 +75,8 @@ pub(crate) struct ScheduledStep {
     pub(crate) is_running: bool,
     /// Whether commands call the migration's function.
     pub(crate) converts_writes: bool,
+    /// That of the migration's last step.
+    pub(crate) last_build: Build,
 }
 
 /// What a leader knows about another member.
@@ -100,23 +102,22 @@ impl ScheduledStep {
         let builds = peers.iter().filter_map(|peer| peer.build);
         let differing =
             |other| peers.iter().find(|peer| peer.build.is_some_and(|own| own.differs_from(other)));
+        // All members understood the last step, if that had a build.
+        let is_understood =
+            peers.iter().all(|peer| peer.build.unwrap_or(self.last_build) != Build::NONE);
+        let pause_if =
+            |is_needed: bool, wait| if is_needed && is_understood { Decision::Pause } else { wait };
         if let Some(peer) = [self.step.build].into_iter().chain(builds).find_map(differing) {
-            let is_understood =
-                peers.iter().all(|peer| peer.build.is_some_and(|own| own != Build::NONE));
-            return if self.converts_writes && is_understood {
-                Decision::Pause
-            } else {
-                Decision::WaitForRollout(peer.id)
-            };
+            return pause_if(self.converts_writes, Decision::WaitForRollout(peer.id));
         }
 
         // A member that is down may be in the middle of its upgrade.
         let is_unknown =
             |peer: &&Peer| if peer.is_heard { peer.build.is_none() } else { !self.is_running };
-        peers
-            .iter()
-            .find(is_unknown)
-            .map_or(Decision::Advance, |peer| Decision::WaitForReturn(peer.id))
+        let Some(peer) = peers.iter().find(is_unknown) else { return Decision::Advance };
+        // A first step records the migration in the history, even if it only pauses.
+        let is_needed = self.converts_writes && !self.is_running || self.last_build == Build::NONE;
+        pause_if(is_needed, Decision::WaitForReturn(peer.id))
     }
 }
 
@@ -165,6 +166,32 @@ mod tests {
         assert_eq!(decoded(step), Some(with_build));
     }
 
+    #[test]
+    fn wait_for_a_member_begins_with_a_pause_if_the_build_has_changed_or_nothing_is_recorded() {
+        let [old, own] = [0x5000_0001, 0x5000_0002].map(Build);
+        let id = ReplicaId::new(2);
+        let decide = |last_build, converts_writes, build| {
+            let step = MigrationStep { rows: 1, build: own };
+            let wanted = ScheduledStep {
+                step,
+                adds_data: true,
+                delay: None,
+                is_running: false,
+                converts_writes,
+                last_build,
+            };
+            wanted.decide(&[Peer { id, build, is_heard: false }])
+        };
+        assert_eq!(decide(old, true, None), Decision::Pause);
+        assert_eq!(decide(Build::NONE, false, Some(own)), Decision::Pause);
+        assert_eq!(decide(own, false, None), Decision::WaitForReturn(id));
+        assert_eq!(
+            decide(Build::NONE, true, None),
+            Decision::WaitForReturn(id),
+            "it may run 0.1.5"
+        );
+    }
+
     /// **W5** A leader advances a migration only while it knows of no two members with different builds.
     /// To begin or resume one, it must hear all members.
     #[test]
@@ -186,6 +213,7 @@ mod tests {
                 delay: None,
                 is_running,
                 converts_writes: is_running,
+                last_build: own,
             };
             let has = |build| peers.iter().any(|peer| peer.build == Some(build));
             let is_mixed = has(Build::NONE) || has(fixed) || has(on_arm) && has(fixed_on_arm);

@@ -177,7 +177,13 @@ impl Replayable for Audited {
         let current = Mutex::new(self.current().clone());
         let audit = OnceLock::new();
         let inherited_panic = AtomicU64::new(0);
-        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, audit, inherited_panic }))
+        Some(Box::new(Self {
+            program: self.program,
+            declared: Vec::new(),
+            current,
+            audit,
+            inherited_panic,
+        }))
     }
 
     fn capture(&self) -> io::Result<Capture> {

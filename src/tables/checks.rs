@@ -58,7 +58,7 @@ pub(super) fn check_at_startup(
 }
 
 /// A release that does not list a migration cannot tell a level that had one from any other.
-fn warn_of_gaps(dir: &StateDir, schema: &Schema, history: &History<'_>, level: u32) {
+pub(super) fn warn_of_gaps(dir: &StateDir, schema: &Schema, history: &History<'_>, level: u32) {
     for migration in history.unlisted() {
         tracing::warn!(
             migration,
@@ -126,6 +126,10 @@ pub(super) fn check_copy(
     let history = History::check(schema, state)?;
     if let Some(level) = level {
         history.check_at_level(level)?;
+        // A peer's copy may be from between a raise and the first step.
+        if dir.awaits_start() || !dir.is_managed() {
+            history.check_not_renamed(level)?;
+        }
         warn_of_gaps(dir, schema, &history, level);
     }
 
@@ -191,7 +195,9 @@ fn check_none_is_dropped(schema: &Schema, earlier: &str, history: &History<'_>) 
 
     for (name, level) in listed {
         let is_kept = schema.migrations.iter().any(|known| known.migration.name() == name);
-        if history.has_rows && level <= schema.level && !is_kept && !history.includes(&name) {
+        let is_needed =
+            history.has_rows || schema.retired.iter().any(|known| known.migration.name() == name);
+        if is_needed && level <= schema.level && !is_kept && !history.includes(&name) {
             return Err(unsupported(format!(
                 "the data has not had the migration {name:?} of the previous release, which this one \
                  drops; {}; to withdraw it instead, first roll back to a release below its level",
@@ -216,7 +222,8 @@ fn check_levels_are_new(schema: &Schema, earlier: &str, history: &History<'_>) -
         if !earlier.lines().any(|line| line == quoted) && !history.includes(name) {
             return Err(unsupported(format!(
                 "this release adds the migration {quoted} at level {}, which the previous release \
-                 supports without it; give it and `TableApp::LEVEL` a level above {earlier_level}",
+                 supports without it; give it and `TableApp::LEVEL` a level above {earlier_level}, or if its \
+                 release was skipped, first roll back to that release, or to an earlier one",
                 declared.level
             )));
         }

@@ -43,7 +43,9 @@ impl Transaction {
         let schema = Arc::clone(&self.schema);
         for declared in &schema.migrations {
             let name = format!("{IDENTITY}{}", declared.migration.name());
-            if declared.level <= self.level && !self.contains(PROGRESS, &name) {
+            // Another release may have retired one that has ended.
+            let is_pending = self.progress(declared.migration).phase != Phase::Ended;
+            if declared.level <= self.level && is_pending && !self.contains(PROGRESS, &name) {
                 let identity = postcard::to_stdvec(&Identity::of(&schema, declared));
                 self.insert(PROGRESS, &name, &Progress::note(identity.expect("it is plain data")));
             }
@@ -186,12 +188,12 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    /// Refuses rows of at most this level that lack a retired migration. A cluster that was founded
+    /// Refuses data of at most this level that lack a retired migration. A cluster that was founded
     /// at its level or later never needed it.
     pub(super) fn check_has_retired(&self, level: u32) -> io::Result<()> {
         for declared in self.schema.retired.iter().filter(|declared| declared.level > level) {
             let name = declared.migration.name();
-            if self.has_rows && !self.includes(name) {
+            if !self.includes(name) {
                 return Err(unsupported(format!(
                     "the data has not had the migration {name:?} of level {}, which this release has retired; {}",
                     declared.level,
@@ -212,8 +214,25 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Refuses a backup of release 0.1.5 in which a migration seems to have run under another name.
+    pub(super) fn check_not_renamed(&self, level: u32) -> io::Result<()> {
+        let is_idle = self.entries.values().all(|entry| entry.phase == Some(Phase::Ended));
+        let other = self.unlisted().find(|name| is_idle && self.entries[*name].identity.is_none());
+        let mut allowed = self.schema.migrations.iter().filter(|declared| declared.level <= level);
+        let missing = allowed.find(|declared| !self.includes(declared.migration.name()));
+        let Some((declared, other)) = missing.zip(other) else { return Ok(()) };
+
+        let name = declared.migration.name();
+        Err(unsupported(format!(
+            "the data has reached the level of {name:?} without it, and has had {other:?}; if that was \
+             renamed, restore its name, because it would run twice; otherwise list {other:?} as `Retired`"
+        )))
+    }
+
     pub(super) fn check_raise(&self, from: u32, to: u32) -> io::Result<()> {
-        self.check_at_level(from)?;
+        if self.has_rows {
+            self.check_at_level(from)?;
+        }
         let mut allowed = self.schema.migrations.iter().filter(|declared| declared.level <= to);
         let Some(declared) = allowed.find(|declared| self.may_skip_before(from, declared.level))
         else {
@@ -224,8 +243,9 @@ impl<'a> History<'a> {
         let skipped = declared.level - 1;
         Err(unsupported(format!(
             "the migration {name:?} would begin on data of level {from}, but the release of level \
-             {skipped} may have had another, which this one does not list; run that release, and raise \
-             to its level first; if it had none, run `paxosctl raise --level {skipped}` first"
+             {skipped} may have had another, which this one does not list, and so may any in between; \
+             run those releases, and raise to their levels first; only if none had one, run \
+             `paxosctl raise --level {skipped}` first"
         )))
     }
 

@@ -307,7 +307,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
         restored.map_err(SnapshotError::Io)?;
         self.audited.update(self.store.state());
-        self.audited.inherit_panic(&self.store.schema, &self.store.state()).map_err(SnapshotError::Io)
+        self.audited
+            .inherit_panic(&self.store.schema, &self.store.state())
+            .map_err(SnapshotError::Io)
     }
 
     async fn restore_in_place(

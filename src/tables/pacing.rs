@@ -100,13 +100,13 @@ impl Pacing {
         let row_weight = totals.bytes / totals.rows.max(1) + ROW_WEIGHT as u64;
         let rows = (buffer_bytes as u64 / (2 * row_weight)).clamp(1, STEP_ROWS_MAX.into()) as u16;
 
-        let is_same_build =
-            progress.build.is_some_and(|last| !Build(last).differs_from(self.build));
+        let last_build = progress.build.map_or(Build::NONE, Build);
         let step = ScheduledStep {
             step: MigrationStep { rows: rows.min(self.rows_max), build: self.build },
             adds_data: progress.phase == Phase::Visiting,
             delay: self.delay(view, declared, &progress),
-            is_running: is_same_build && !progress.is_paused,
+            last_build,
+            is_running: !last_build.differs_from(self.build) && !progress.is_paused,
             converts_writes: declared.target.is_some() && progress.repeats_writes(),
         };
         let obstacle = self.blocked.as_ref().map(|blocked| blocked.obstacle.cause.clone());
@@ -128,8 +128,9 @@ impl Pacing {
 
         // A change to another row seldom helps, and a move repeats all its work.
         let repeated_rows = if declared.target.is_some() { progress.visited } else { 0 };
-        let may_pass =
-            progress.phase == Phase::Verifying || inputs(view, declared) != blocked.inputs;
+        let may_pass = progress.phase == Phase::Verifying
+            || progress.is_inherited
+            || inputs(view, declared) != blocked.inputs;
         may_pass.then(|| RETRY_DELAY + Duration::from_millis(repeated_rows))
     }
 }

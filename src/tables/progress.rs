@@ -45,6 +45,9 @@ pub(crate) struct Progress {
     pub(super) build: Option<u32>,
     #[serde(default)]
     pub(super) is_paused: bool,
+    /// Whether release 0.1.5 has moved some of the rows, with a function that may have been another.
+    #[serde(default)]
+    pub(super) is_inherited: bool,
 }
 
 impl Progress {

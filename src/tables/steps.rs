@@ -53,7 +53,9 @@ impl Transaction {
         let MigrationStep { rows, build } = step;
         if build != Build::NONE {
             self.record_history();
-            let is_other_build = progress.build.map_or(Build::NONE, Build).differs_from(build);
+            progress.is_inherited |=
+                progress.build.is_none() && declared.target.is_some() && progress.repeats_writes();
+            let is_other_build = progress.build.is_some_and(|last| Build(last).differs_from(build));
             let is_outdated = (progress.is_paused || is_other_build) && !progress.has_migrated();
             if is_outdated && declared.target.is_some_and(|target| self.rows_of(target) > 0) {
                 progress = Progress { phase: Phase::Resetting, ..Progress::default() };
@@ -67,6 +69,7 @@ impl Transaction {
         progress.is_paused = build != Build::NONE && (rows == 0 || outcome.is_err());
         if progress.phase == Phase::Ended {
             progress.build = None;
+            progress.is_inherited = false;
         }
 
         // The next release may have another function, or none, so it must not replay these steps.

@@ -14,10 +14,11 @@ use paxos_env::fs;
 use redb::Durability;
 
 use super::audit::Audited;
-use super::checks::{RELEASE_SKIPPED, check_at_startup, check_copy, record_release};
+use super::checks::{RELEASE_SKIPPED, check_at_startup, check_copy, record_release, warn_of_gaps};
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::duplicates::Duplicates;
+use super::history::History;
 use super::panics::Panics;
 use super::rows::Summary;
 use super::schema::Schema;
@@ -40,6 +41,7 @@ pub(super) struct Store {
     /// Whether this start has created the file.
     pub(super) is_new: bool,
     level: AtomicU32,
+    has_applied: AtomicBool,
     watchers: Arc<Watchers>,
     panics: Mutex<Panics>,
     current: Mutex<Current>,
@@ -92,6 +94,7 @@ impl Store {
             cache_bytes,
             is_new,
             level: AtomicU32::new(0),
+            has_applied: AtomicBool::new(false),
             watchers: Arc::new(Watchers::new()),
             panics: Mutex::default(),
             // redb syncs the file when it opens it.
@@ -164,6 +167,16 @@ impl Store {
         let writer = writer.as_mut().ok_or_else(absent)?;
 
         let mut view = self.view();
+        // The start knew only the level of the previous release, which may be this one.
+        if !self.has_applied.swap(true, Ordering::Relaxed) {
+            warn_of_gaps(
+                &self.dir,
+                &self.schema,
+                &History::unread(&self.schema, &view.state.summary),
+                view.level,
+            );
+        }
+
         let clock = clock.max(view.state.summary.clock);
         view.state.slot = slot;
         Arc::make_mut(&mut view.state.summary).clock = clock;

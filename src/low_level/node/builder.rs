@@ -526,6 +526,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let Environment { events_tx, events_rx, recovered, catalog, is_catalog, .. } = environment;
     let format = recovered.format.clone();
     let incarnation = recovered.incarnation;
+    let last_slot = last_stored(&recovered);
     let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
@@ -561,6 +562,7 @@ pub(crate) fn assemble<M: StateMachine>(
         Arc::clone(&shared),
     );
     applier.dedup.catalog = catalog;
+    applier.stored_at_start = last_slot;
     applier.mark.clone_from(&snapshot_init.mark);
 
     let node = Node::new(NodeIdentity::of(&format), Arc::clone(&shared), codec, requests_tx);

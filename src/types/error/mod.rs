@@ -43,7 +43,7 @@ pub enum ClientError {
         /// Every state that has applied this slot includes the command.
         slot: Slot,
     },
-    /// Tables could not store the rows of some commands of an `execute_all`. Those changed nothing,
+    /// Tables could not store the rows of some commands of an `execute_all`, or they panicked. Those changed nothing,
     /// and any others ran as usual, but their replies are not returned.
     #[error("the commands at these positions changed nothing, and any others ran: {refused:?}")]
     PartlyApplied {

@@ -187,7 +187,10 @@ fn h23_replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row(
         for indexes in [&[0][..], &[0, 1, 2]] {
             let (cluster, nodes) = found::<FIXED>(indexes.len(), FIRST).await;
             assert_eq!(nodes[0].execute(check_in("2", EMILE)).await, Ok(Ok(())));
-            sleep(AUDIT_TIME).await;
+            // The only node is killed before it has recorded the command, or even its commit.
+            if indexes.len() > 1 {
+                sleep(AUDIT_TIME).await;
+            }
             kill(&cluster, indexes).await;
 
             let opening = indexes.iter().map(|index| cluster.open_tables::<Hotel<FAULTY>>(*index));

@@ -103,7 +103,8 @@ impl Audits {
     }
 
     /// Returns whether a replica that has panicked alone is silent until the other voters rebuild it.
-    /// After a trim, another voter may have copied its state.
+    /// After a trim, another voter may have copied its state. Voters that have lost a confirmation
+    /// dispute instead, and keep their states.
     fn rebuilds_lone_replica(&self, world: &World) -> bool {
         let changes = |left: Counts| (left.trims, left.lost_disks, left.choices);
         if !matches!(world.bug, Bug::ReplicaPanics(_))
@@ -113,9 +114,13 @@ impl Audits {
         }
 
         let mut next = world.clone();
-        operator::settles(&mut next, &world.members().collect::<Vec<_>>())
-            && next.callers.rejected.is_empty()
-            && next.nodes.values().all(|node| !node.state.effects.contains(&UNDONE))
+        let is_settled = operator::settles(&mut next, &world.members().collect::<Vec<_>>());
+        let undone =
+            next.nodes.values().filter(|node| node.state.effects.contains(&UNDONE)).count();
+        let may_dispute =
+            (world.left.faults, world.left.restarts) != (self.bounds.faults, self.bounds.restarts);
+        next.callers.rejected.is_empty()
+            && if is_settled { undone == 0 } else { may_dispute && undone == 1 }
     }
 }
 
@@ -218,5 +223,18 @@ fn observer_does_not_outweigh_an_absent_voter_that_has_rejected_a_command() {
     world.take(&Step::Audit(vec![first, third, joiner], None));
 
     assert!(world.nodes[&first].state.effects.contains(&UNDONE));
+    assert!(operator::restores_service(&world, &mut HashSet::new()));
+}
+
+#[test]
+fn lone_panic_does_not_replace_a_majority_that_has_missed_a_confirmation() {
+    let [first, second, third] = [1, 2, 3].map(ReplicaId::new);
+    let mut world = World::new(Subject::Tables, Bug::ReplicaPanics(second), [0; 3], NONE);
+    world.take(&Step::Audit(vec![first, second, third], None));
+    world.take(&Step::Audit(vec![first, second], Some(world::Fault::LostFrames(first))));
+    world.take(&Step::Command);
+    world.take(&Step::Audit(vec![first, second, third], None));
+
+    assert!(!world.nodes[&first].state.effects.contains(&UNDONE));
     assert!(operator::restores_service(&world, &mut HashSet::new()));
 }

@@ -12,7 +12,8 @@ use crate::world::World;
 pub(crate) struct Callers {
     /// The commands that a replica which serves has shown as not applied.
     pub(crate) rejected: BTreeSet<usize>,
-    /// Those whose majority has lost a disk, and that a later check had no confirmation of.
+    /// Those whose majority has lost a disk, and that a later check had no confirmation of, and those
+    /// that a replica behind the trimmed log has lost with its state. docs/protocol.md names both limits.
     forgotten: BTreeSet<usize>,
     pub(crate) has_rejected_early: bool,
     pub(crate) has_revived_command: bool,
@@ -43,6 +44,15 @@ impl World {
             if has_undone(&self.lost_state, command)
                 && !running.iter().any(|id| remembers(&self.nodes[id]))
             {
+                self.callers.forgotten.insert(command);
+            }
+        }
+    }
+
+    /// Notes the rejections that a replica behind the trimmed log gives up for a peer's state.
+    pub(crate) fn note_uncompared_copy(&mut self, id: ReplicaId, copy: &[u8]) {
+        for &command in &self.callers.rejected {
+            if has_undone(&self.nodes[&id].state.effects, command) && !has_undone(copy, command) {
                 self.callers.forgotten.insert(command);
             }
         }

@@ -227,6 +227,7 @@ impl<'a> Round<'a> {
                     self.world.node(id).markers.clear();
                     continue;
                 };
+                self.world.note_uncompared_copy(id, &state.effects);
                 self.world.restore(id, state);
             }
 

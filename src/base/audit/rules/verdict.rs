@@ -255,9 +255,17 @@ fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec
     let is_in_doubt = electorate.absent > 0
         && kept.iter().any(was_passed_over)
         && kept.iter().all(|one| was_passed_over(one) || one.report.served_through() == 0);
+    // That majority may have answered the command, whatever confirmation it has missed. Rule H23.
+    let is_replaced = |one: &&Candidate<'_>| {
+        one.report.served_through() > 0 && kept.iter().all(|other| other.id != one.id)
+    };
+    let is_lone_panic = kept.iter().any(|one| one.report.has_panicked())
+        && ranked.iter().filter(is_replaced).filter(|one| !one.is_changed && !one.has_lost).count()
+            > kept.len();
     let is_disputed = !contenders.is_empty() && winner.is_none()
         || kept.iter().any(|one| one.is_outranked)
-        || is_in_doubt;
+        || is_in_doubt
+        || is_lone_panic;
     if is_disputed && !electorate.may_guess { Vec::new() } else { kept }
 }
 

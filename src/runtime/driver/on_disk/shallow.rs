@@ -4,6 +4,7 @@ use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
+use crate::base::audit::Standing;
 use crate::runtime::driver::Driver;
 use crate::runtime::mailbox::permits::Permit;
 use crate::runtime::mailbox::{ApplyMsg, SnapshotJob};
@@ -43,8 +44,6 @@ impl Driver {
     /// record of a state in memory does not show that (D8).
     #[cfg(feature = "service")]
     pub(in crate::runtime::driver) fn replay_as_survivor(&mut self, now: Time) {
-        use crate::base::audit::Standing;
-
         let mut recorded = None;
         if let Some(on_disk) = &mut self.snapshots.on_disk {
             on_disk.is_survivor = true;
@@ -57,7 +56,14 @@ impl Driver {
     /// Fails the requests to a survivor whose replay has ended.
     fn refuse_syncs(&mut self, objection: &str) {
         let Some(on_disk) = &mut self.snapshots.on_disk else { return };
-        if on_disk.is_survivor && self.intake.reported >= on_disk.maker.next_includes {
+        // The record's slot counts as applied before the replay has been compared with it.
+        let recorded =
+            self.shared.audit.get().and_then(|audit| audit.standing(Standing::pending_record));
+        let will_compare = recorded.is_some_and(|slot| slot <= self.replica.committed());
+        if on_disk.is_survivor
+            && !will_compare
+            && self.intake.reported >= on_disk.maker.next_includes
+        {
             for request in on_disk.maker.next.drain(..) {
                 // The caller may have stopped waiting.
                 let _ = request.send(Err(MakeSnapshotError::Failed(objection.to_owned())));

@@ -233,17 +233,18 @@ impl<'a> History<'a> {
         if self.has_rows {
             self.check_at_level(from)?;
         }
-        let mut allowed = self.schema.migrations.iter().filter(|declared| declared.level <= to);
-        let Some(declared) = allowed.find(|declared| self.may_skip_before(from, declared.level))
+        // A raise to any other level is how an operator says that no migration is missing.
+        let mut levels =
+            self.schema.migrations.iter().map(|declared| declared.level).chain([self.schema.level]);
+        let Some(level) = levels.find(|level| *level <= to && self.may_skip_before(from, *level))
         else {
             return Ok(());
         };
 
-        let name = declared.migration.name();
-        let skipped = declared.level - 1;
+        let skipped = level - 1;
         Err(unsupported(format!(
-            "the migration {name:?} would begin on data of level {from}, but the release of level \
-             {skipped} may have had another, which this one does not list, and so may any in between; \
+            "the data would go from level {from} to {level}, but the release of level \
+             {skipped} may have had another migration than those that this one lists, and so may any in between; \
              run those releases, and raise to their levels first; only if none had one, run \
              `paxosctl raise --level {skipped}` first"
         )))

@@ -166,7 +166,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
+        let collision = self.pacing.as_ref().and_then(Pacing::collision);
         let apply = move |tx: &mut Transaction, cx: &Context| {
+            tx.collision.clone_from(&collision);
             let run = |command| Reply::of(tx.run_command(|tx| A::apply(tx, cx, command)));
             commands.drain(..).map(run).collect()
         };

@@ -1,17 +1,24 @@
 //! Sizes the next step of a migration, and decides when a blocked one is tried again. Nothing here
 //! is replicated.
 
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::migration::DeclaredMigration;
 use super::progress::{Phase, Progress};
-use super::rows::ROW_WEIGHT;
+use super::rows::{ROW_WEIGHT, Row};
+use super::schema::Schema;
 use super::steps::{Obstacle, STEP_ROWS_MAX};
 use super::view::View;
 use crate::base::migration_step::{Build, MigrationStep, ScheduledStep};
 use crate::types::machine::MigrationStatus;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The delay after a change that is unlikely to help. A rollout that begins during an attempt makes a replica differ.
+const UNLIKELY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Commands and reads wait while a migration takes a step, so it should take no longer than this.
 const STEP_TIME: Duration = Duration::from_millis(50);
 const FIRST_STEP_ROWS: u16 = 8;
@@ -23,12 +30,68 @@ fn next_step_rows(rows: u16, cost: Duration) -> u16 {
     u16::try_from(in_time).unwrap_or(u16::MAX).min(rows.saturating_mul(2)).max(1)
 }
 
+/// Returns the key that a move gives to a row, unless its function fails.
+fn new_key(schema: &Schema, declared: DeclaredMigration, key: &[u8], row: &Row) -> Option<Bytes> {
+    let row = schema.tables[declared.source].decode_row(key, row).ok()?;
+    Some(declared.migration.convert(&schema.tables[declared.target?], row).ok()?.key)
+}
+
+/// A key that a move would give to two rows.
+pub(super) struct Collision {
+    key: Bytes,
+    is_resolved: AtomicBool,
+}
+
+impl Collision {
+    /// Takes a row's old and new content.
+    pub(super) fn on_write(
+        &self,
+        schema: &Schema,
+        declared: DeclaredMigration,
+        key: &[u8],
+        rows: [Option<&Row>; 2],
+    ) {
+        let collides = |row: Option<&Row>| {
+            row.and_then(|row| new_key(schema, declared, key, row))
+                .is_some_and(|new| new == self.key)
+        };
+        if collides(rows[0]) && !collides(rows[1]) {
+            self.is_resolved.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// What an obstacle depends on, beside its own row.
+enum Dependency {
+    Nothing,
+    OtherRow(Arc<Collision>),
+    /// Any row of the [`inputs`] that had this digest.
+    Unknown(u128),
+}
+
+impl Dependency {
+    fn of(view: &View, declared: DeclaredMigration, key: &[u8]) -> Self {
+        let unknown = Self::Unknown(inputs(view, declared));
+        let Some(row) = view.or_unwind(view.state.row(key)).filter(|_| declared.target.is_some())
+        else {
+            return unknown;
+        };
+        match new_key(&view.schema, declared, key, &row) {
+            None => Self::Nothing,
+            Some(key) if hash_of_row(view, &key).is_some() => {
+                Self::OtherRow(Arc::new(Collision { key, is_resolved: AtomicBool::new(false) }))
+            }
+            Some(_) => unknown,
+        }
+    }
+}
+
 /// An obstacle, and the rows as they were at the time.
 struct Blocked {
     migration: &'static str,
     obstacle: Obstacle,
     row: Option<u64>,
-    inputs: u128,
+    dependency: Dependency,
 }
 
 pub(super) struct Pacing {
@@ -67,6 +130,13 @@ impl Pacing {
         Self { build, rows_max: FIRST_STEP_ROWS, blocked: None }
     }
 
+    pub(super) fn collision(&self) -> Option<Arc<Collision>> {
+        let Dependency::OtherRow(collision) = &self.blocked.as_ref()?.dependency else {
+            return None;
+        };
+        Some(Arc::clone(collision))
+    }
+
     pub(super) fn on_step(
         &mut self,
         view: &View,
@@ -82,7 +152,8 @@ impl Pacing {
         self.blocked = match obstacle {
             Some(obstacle) => {
                 let row = hash_of_row(view, &obstacle.key);
-                Some(Blocked { migration, obstacle, row, inputs: inputs(view, declared) })
+                let dependency = Dependency::of(view, declared, &obstacle.key);
+                Some(Blocked { migration, obstacle, row, dependency })
             }
             // Health names the row until a new attempt has passed it.
             None => earlier.filter(|blocked| {
@@ -122,16 +193,21 @@ impl Pacing {
         let Some(blocked) = self.blocked.as_ref().filter(|_| progress.is_paused) else {
             return Some(Duration::ZERO);
         };
-        if hash_of_row(view, &blocked.obstacle.key) != blocked.row {
+        let may_have_other_function = progress.phase == Phase::Verifying || progress.is_inherited;
+        if may_have_other_function || hash_of_row(view, &blocked.obstacle.key) != blocked.row {
             return Some(RETRY_DELAY);
         }
 
-        // A change to another row seldom helps, and a move repeats all its work.
+        // A move repeats all its work.
         let repeated_rows = if declared.target.is_some() { progress.visited } else { 0 };
-        let may_pass = progress.phase == Phase::Verifying
-            || progress.is_inherited
-            || inputs(view, declared) != blocked.inputs;
-        may_pass.then(|| RETRY_DELAY + Duration::from_millis(repeated_rows))
+        match &blocked.dependency {
+            Dependency::Nothing => None,
+            Dependency::OtherRow(collision) => {
+                collision.is_resolved.load(Ordering::Relaxed).then_some(RETRY_DELAY)
+            }
+            Dependency::Unknown(earlier) => (inputs(view, declared) != *earlier)
+                .then(|| UNLIKELY_RETRY_DELAY + Duration::from_millis(repeated_rows)),
+        }
     }
 }
 

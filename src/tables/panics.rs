@@ -74,7 +74,8 @@ impl Panics {
             "commands that have panicked since this start, and were undone: {}; the last one {}",
             self.count, self.last
         );
-        let remedy = "roll out a release that corrects the code (docs/tables.md, \"When a command or a read fails\")";
+        let remedy = "roll out a release that corrects the code, behind a level if such commands may arrive \
+                      meanwhile (docs/tables.md, \"When a command or a read fails\")";
         dir.report_problem(Problem::warning(PROBLEM, cause, remedy));
     }
 }

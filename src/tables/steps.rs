@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - While a move runs, the new table holds exactly the converted rows that it has passed.
-//! - While it is paused, nothing calls its function, so replicas with different functions agree.
+//! - While it is paused, no result depends on its function, so replicas with different functions agree.
 //! - A step without a build does exactly what it did in release 0.1.5.
 
 use core::ops::Bound;
@@ -220,6 +220,9 @@ impl Transaction {
         for declared in schema.migrations.iter().filter(|declared| declared.source == table) {
             let Some(target) = declared.target else { continue };
             let progress = self.progress(declared.migration);
+            if let Some(collision) = self.collision.as_ref().filter(|_| progress.is_paused) {
+                collision.on_write(&schema, *declared, key, [old, new]);
+            }
             if !progress.repeats_writes() || !progress.has_passed(key) {
                 continue;
             }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::TableApp;
 use super::duplicates::Duplicates;
 use super::key::{AsKey, Key};
+use super::pacing::Collision;
 use super::panics::Panics;
 use super::rows::{Change, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals};
 use super::schema::{NewRow, Schema, Table, Value};
@@ -44,6 +45,8 @@ pub struct Transaction {
     pub(super) panics: Panics,
     /// Whether the state must be durable before anything depends on this slot.
     pub(super) must_be_stored: bool,
+    /// The key at which a move is blocked.
+    pub(super) collision: Option<Arc<Collision>>,
 }
 
 /// What one write replaced.
@@ -105,6 +108,7 @@ impl Transaction {
             commands: 0,
             panics: Panics::default(),
             must_be_stored: false,
+            collision: None,
         }
     }
 

@@ -356,6 +356,25 @@ async fn migration_waits_at_a_key_that_two_rows_would_share() {
     assert!(tables.view().has_migrated(MOVE));
 }
 
+#[tokio::test]
+async fn blocked_move_is_tried_again_only_after_one_of_its_two_rows_has_changed() {
+    for removed in [COLLIDING + 1, COLLIDING + 2] {
+        let dir = tempdir().unwrap();
+        let mut tables = open(&dir, MIGRATING).unwrap();
+        let insert = |id| vec![Step::Insert(id, Tags::new())];
+        let is_due = |tables: &Tables<Notes>| {
+            format!("{:?}", tables.pending_migration()).contains("delay: Some")
+        };
+        apply(&mut tables, vec![insert(COLLIDING + 1), insert(COLLIDING + 2)]).await;
+        step(&mut tables, 10).await;
+
+        apply(&mut tables, vec![insert(7), insert(COLLIDING + 1)]).await;
+        assert!(!is_due(&tables));
+        apply(&mut tables, vec![vec![Step::RemoveRange(removed, removed + 1)]]).await;
+        assert!(is_due(&tables));
+    }
+}
+
 #[test]
 fn migration_at_a_level_that_the_previous_release_supports_is_refused() {
     let dir = tempdir().unwrap();

@@ -284,6 +284,20 @@ fn migration_does_not_begin_after_a_jump_of_levels_and_both_remedies_work() {
 }
 
 #[test]
+fn release_that_lists_only_an_earlier_migration_does_not_skip_a_level() {
+    const LATER: Release = release(3, &[RETIRED_FILL]);
+
+    simulate(async {
+        let (cluster, _first) = found::<FAULTY>(1, FIRST).await;
+        upgrade(&cluster, FILLING).await;
+        let node = restart::<FAULTY>(&cluster, 0, LATER).await;
+        assert_mentions(&raise(&node, 3).await.unwrap_err(), "`paxosctl raise --level 2`");
+        raise(&node, 2).await.unwrap();
+        raise(&node, 3).await.unwrap();
+    });
+}
+
+#[test]
 fn release_that_keeps_the_migration_of_a_skipped_one_runs_both_in_order() {
     const BOTH: Release = release(2, &[FILL, ADD_DOTS]);
 

@@ -238,3 +238,18 @@ fn lone_panic_does_not_replace_a_majority_that_has_missed_a_confirmation() {
     assert!(!world.nodes[&first].state.effects.contains(&UNDONE));
     assert!(operator::restores_service(&world, &mut HashSet::new()));
 }
+
+#[test]
+fn repaired_majority_that_panics_again_gives_way_again() {
+    let ids = [1, 2, 3].map(ReplicaId::new);
+    let audit = Step::Audit(ids.to_vec(), None);
+    let mut world = World::new(Subject::Tables, Bug::ReleasePanics, [1; 3], NONE);
+    let fix = Step::Restart { id: ids[0], release: 0, is_clean: true };
+    for step in [&audit, &fix, &audit, &Step::Command, &audit, &Step::Command, &audit] {
+        world.take(step);
+    }
+
+    for node in world.nodes.values() {
+        assert_eq!(node.state.effects, [0, UNDONE, 0, 0]);
+    }
+}

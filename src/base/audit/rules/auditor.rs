@@ -66,6 +66,8 @@ pub(super) struct Auditor {
     asked: BTreeMap<ReplicaId, Incarnation>,
     /// The incarnation of each peer that any check asked last.
     seen: BTreeMap<ReplicaId, Incarnation>,
+    /// The running peers for which the last check has waited in vain.
+    lagging: Vec<ReplicaId>,
     /// Since when checks have lacked the report of a member.
     incomplete_since: Option<Time>,
 }
@@ -316,7 +318,10 @@ impl Auditor {
         // That replica may need a snapshot of the chosen state.
         let has_choice =
             check.reports.values().any(|report| report.is_diverged && is_chosen(report));
-        if has_choice || check.holds_up_service(group) {
+        // Any other replica may have answered the command. Rule H23.
+        let awaits_only_lagging =
+            self.asked.keys().all(|id| check.reports.contains_key(id) || self.lagging.contains(id));
+        if has_choice || awaits_only_lagging && check.holds_up_service(group) {
             ABSENCE_GRACE
         } else if check.depth == Depth::Replay {
             self.peer_timeout(group) * REPLAY_PATIENCE
@@ -358,6 +363,8 @@ impl Auditor {
             self.covered = Slot::ZERO;
         }
 
+        self.lagging =
+            group.audited_peers().filter(|peer| is_awaited(*peer)).map(|(id, _)| id).collect();
         let members = group.members().count();
         let verdict = check.verdict(group, self.subject, self.may_guess);
         self.asked.retain(|id, _| reports.contains_key(id));

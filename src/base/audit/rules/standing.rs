@@ -221,6 +221,8 @@ impl Standing {
             self.replay = Replay::Changed { slot, field: "a command that now panics".to_owned() };
         }
         self.unconfirmed_panic.get_or_insert(slot);
+        // Repaired tables have not restarted, so they know that they have answered nothing.
+        self.is_panic_inherited &= !self.is_confirmed;
         if let Some(answer) = &mut self.answer {
             answer.later_panic.get_or_insert(slot);
         }

@@ -162,7 +162,7 @@ impl<M: StateMachine> Applier<M> {
             return None;
         };
 
-        let remedy = "it continues by itself while memory and disk have room; keep it in the program until it has ended";
+        let remedy = "unless it is blocked or waits, it continues by itself while memory and disk have room; keep it in the program until it has ended";
         shared.problems.report_expected(Problem::warning(MIGRATING, progress, remedy));
         match obstacle {
             Some(cause) => {

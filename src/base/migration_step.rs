@@ -222,14 +222,14 @@ mod tests {
 
             match wanted.decide(&peers) {
                 Decision::Advance => {
-                    assert!(!is_mixed && (is_running || are_announced && are_heard), "{peers:?}")
+                    assert!(!is_mixed && (is_running || are_announced && are_heard), "{peers:?}");
                 }
                 Decision::Pause => {
-                    assert!(is_mixed && is_running && !has(Build::NONE), "{peers:?}")
+                    assert!(is_mixed && is_running && !has(Build::NONE), "{peers:?}");
                 }
                 Decision::WaitForRollout(_) => assert!(is_mixed, "{peers:?}"),
                 Decision::WaitForReturn(_) => {
-                    assert!(!are_announced || !are_heard && !is_running, "{peers:?}")
+                    assert!(!are_announced || !are_heard && !is_running, "{peers:?}");
                 }
             }
         }

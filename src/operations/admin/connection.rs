@@ -9,8 +9,8 @@ use crate::operations::admin::wire::{Fault, FaultCode, Request};
 
 /// The maximum length of a request line, in bytes.
 pub const LINE_BYTES_MAX: usize = 4096;
-/// The maximum length of an HTTP request's headers. Common tools send a few hundred bytes.
-const HEAD_BYTES_MAX: usize = 8192;
+/// The maximum length of an HTTP request's headers. A login proxy adds large cookies and tokens.
+const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// One parsed unit of input.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -110,7 +110,13 @@ impl AdminConn {
     pub(crate) fn next(&mut self) -> Option<Input> {
         while self.protocol != Protocol::Closed {
             let end = self.received.iter().position(|byte| *byte == b'\n');
-            if end.unwrap_or(self.received.len()) > LINE_BYTES_MAX {
+            let line_bytes = end.unwrap_or(self.received.len());
+            if let Protocol::Http(_, before) = self.protocol {
+                if before + line_bytes >= HEAD_BYTES_MAX {
+                    self.end();
+                    return Some(too_long("the HTTP header", HEAD_BYTES_MAX));
+                }
+            } else if line_bytes > LINE_BYTES_MAX {
                 self.end();
                 return Some(too_long("the request line", LINE_BYTES_MAX));
             }
@@ -138,10 +144,6 @@ impl AdminConn {
                 (Protocol::Http(page, _), _) if line.is_empty() => {
                     self.end();
                     return Some(Input::Http(page));
-                }
-                (Protocol::Http(_, before), _) if before + length > HEAD_BYTES_MAX => {
-                    self.end();
-                    return Some(too_long("the HTTP header", HEAD_BYTES_MAX));
                 }
                 (Protocol::Http(page, before), _) => {
                     self.protocol = Protocol::Http(page, before + length);
@@ -228,6 +230,23 @@ mod tests {
         let mut conn = AdminConn::new();
         conn.feed(&[&long[..], b"\n"].concat());
         assert_eq!(code(&all(&mut conn)), Some(FaultCode::Malformed));
+    }
+
+    #[test]
+    fn one_header_may_use_the_whole_limit() {
+        let mut head = b"GET /metrics HTTP/1.1\r\nCookie: ".to_vec();
+        head.resize(HEAD_BYTES_MAX - 4, b'x');
+        let ending_with = |rest: &[u8]| {
+            let mut conn = AdminConn::new();
+            conn.feed(&head);
+            assert_eq!(all(&mut conn), []);
+            conn.feed(rest);
+            all(&mut conn)
+        };
+
+        assert_eq!(ending_with(b"\r\n\r\n"), [Input::Http(Page::Metrics)]);
+        assert_eq!(code(&ending_with(b"x\r\n\r\n")), Some(FaultCode::TooLong));
+        assert_eq!(code(&ending_with(b"xxxxx")), Some(FaultCode::TooLong));
     }
 
     #[test]

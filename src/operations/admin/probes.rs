@@ -146,7 +146,7 @@ impl Probes {
     /// Serves the pages over HTTP/1.1, without authentication, until the future is dropped. A node of
     /// the high-level API also serves its console at `/`, unless the setting `console` is off.
     ///
-    /// A connection carries one request of up to 8 KiB, and lasts at most 10 seconds. With 16 open,
+    /// A connection carries one request of up to 64 KiB, and lasts at most 10 seconds. With 16 open,
     /// a new one displaces the oldest.
     pub async fn serve(self, listener: TcpListener) -> Infallible {
         self.accept(listener, None).await
@@ -230,7 +230,8 @@ impl Probes {
                     break self.respond(page, &parser, pages.as_deref(), console.as_deref()).await;
                 }
                 Some(Input::Request(_) | Input::Fault(_)) => {
-                    let reason = "expected an HTTP/1 request of at most 8 KiB";
+                    let reason =
+                        "expected an HTTP/1 request of at most 64 KiB, and 4 KiB in its first line";
                     break (ProbeResponse::text(400, reason), PLAIN_POLICY);
                 }
                 None => match stream.read(&mut buffer).await? {

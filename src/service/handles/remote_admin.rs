@@ -33,8 +33,10 @@ impl RemoteAdmin {
     ///
     /// # Errors
     ///
-    /// Fails if the credentials are missing or unusable.
+    /// Fails if a setting is invalid, or the credentials are missing or unusable.
     pub async fn new(settings: Settings) -> Result<Self, ServiceError> {
+        settings.check()?;
+
         let key = Identity::generate().map_err(credentials::unusable)?;
         let given = settings.clone();
         let (credentials, _) = blocking(move || credentials::resolve(&given, None, &key)).await?;

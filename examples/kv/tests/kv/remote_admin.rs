@@ -19,6 +19,20 @@ fn succeeds(site: &Site, line: &str) -> Output {
 }
 
 #[test]
+fn missing_tls_setting_is_named() {
+    let site = Site::new();
+    let variables = ["PAXOS_TLS_AUTHORITY", "PAXOS_TLS_CERTIFICATE", "PAXOS_TLS_KEY"];
+    for missing in variables {
+        let mut command = testkit::command(paxosctl_binary());
+        command.envs(variables.map(|name| (name, "file.pem"))).env_remove(missing);
+        let output = command.env("PAXOS_PEERS", site.peer(1)).arg("status").output().unwrap();
+
+        let refusal = complaint(&output, 1);
+        assert!(refusal.contains(missing), "{refusal}");
+    }
+}
+
+#[test]
 fn operator_on_another_machine_sees_all_members_and_replaces_a_dead_one() {
     let site = Site::new();
     let mut nodes = [1, 2, 3].map(|node| site.start(node));

@@ -5,7 +5,7 @@
 //! - Only a holder of a member's credentials is answered.
 //! - No such request names a file or a URL, returns the application's data, or gives any of it up.
 //!   Only an error, in health or from a trial of migrations, may quote a row.
-//! - A change is logged with its caller before it is carried out.
+//! - A change is logged with its caller before it is carried out. So is a request that is not admitted.
 
 use paxos_core::port::ClientLink;
 use paxos_core::text::format_pin;
@@ -75,6 +75,21 @@ pub(super) fn check_caller(state: &State, caller: &Caller) -> Result<(), Operati
 
 /// Returns the request in `text`, if the caller may make it.
 pub(super) fn admit(
+    state: &State,
+    caller: &Caller,
+    link: &dyn ClientLink,
+    text: &str,
+) -> Result<Request, OperationError> {
+    authorize(state, caller, link, text).inspect_err(|error| {
+        let key = link.key().as_ref().map(format_pin);
+        // Not the arguments, because a URL may contain a password.
+        let verb = Request::from_line(text.as_bytes()).map_or("unknown", |request| request.verb());
+        let reason = error.to_string();
+        tracing::warn!(caller = link.remote(), key, verb, reason, "refused an operator's request");
+    })
+}
+
+fn authorize(
     state: &State,
     caller: &Caller,
     link: &dyn ClientLink,

@@ -67,7 +67,7 @@ fn operator_on_another_machine_sees_all_members_and_replaces_a_dead_one() {
 #[test]
 fn other_credentials_and_paths_on_a_node_are_refused() {
     let site = Site::new();
-    let _nodes = [1, 2, 3].map(|node| site.start(node));
+    let nodes = [1, 2, 3].map(|node| site.start(node));
     succeeds(&site, "health");
 
     let client_secret = text(&succeeds(&site, "secret --client"));
@@ -83,4 +83,8 @@ fn other_credentials_and_paths_on_a_node_are_refused() {
         let refusal = complaint(&run_with(&site, secret, line), 1);
         assert!(refusal.contains(cause), "{line}: {refusal}");
     }
+
+    let is_logged =
+        |line: &str| ["refused", "caller=", "backup"].iter().all(|part| line.contains(part));
+    wait_for("the log", || nodes[0].output().lines().any(is_logged).then_some(()));
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use paxos_core::port::StorageError;
+use paxos_env::fs::is_out_of_inodes;
 
 use crate::fs::{is_full, is_out_of_descriptors};
 use crate::layout::{HeadError, VERSION};
@@ -59,13 +60,17 @@ impl HeadError {
 }
 
 /// Returns advice for the operator about an I/O error.
-fn advice(error: &io::Error) -> &'static str {
+fn advice(error: &io::Error, lacks_inodes: impl FnOnce() -> bool) -> &'static str {
     use io::ErrorKind as Is;
-    if is_full(error) {
+    if error.kind() == Is::StorageFull && lacks_inodes() {
+        " (the file system has no free inodes: delete other files, or enlarge it)"
+    } else if is_full(error) {
         " (free some space, or raise the quota)"
     } else if is_out_of_descriptors(error) {
         " (raise the limit on open files, `ulimit -n`)"
-    } else if matches!(error.kind(), Is::PermissionDenied | Is::ReadOnlyFilesystem) {
+    } else if error.kind() == Is::ReadOnlyFilesystem {
+        " (the file system is read-only: check the system log for disk errors, and mount it read-write)"
+    } else if error.kind() == Is::PermissionDenied {
         " (give the replica's user read and write access)"
     } else if matches!(error.kind(), Is::NotFound | Is::NotADirectory) {
         " (check the path, and that its disk is mounted)"
@@ -77,7 +82,27 @@ fn advice(error: &io::Error) -> &'static str {
 /// Returns a function that adds the failed operation, the path and advice to an I/O error.
 pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     move |source| {
-        let what = format!("{what} {}{}", path.display(), advice(&source));
+        let advice = advice(&source, || is_out_of_inodes(path));
+        let what = format!("{what} {}{advice}", path.display());
         StorageError::Io { what, source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::advice;
+
+    #[test]
+    fn advice_tells_inodes_from_space_and_mounts_from_permissions() {
+        for (kind, lacks_inodes, expected) in [
+            (ErrorKind::StorageFull, true, "no free inodes"),
+            (ErrorKind::StorageFull, false, "free some space"),
+            (ErrorKind::ReadOnlyFilesystem, true, "read-only"),
+            (ErrorKind::PermissionDenied, false, "user"),
+        ] {
+            assert!(advice(&kind.into(), || lacks_inodes).contains(expected), "{expected}");
+        }
     }
 }

@@ -185,3 +185,17 @@ pub fn space(path: impl AsRef<Path>) -> io::Result<Space> {
         total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
     })
 }
+
+/// Returns whether the file system that holds `path`, or would hold it, has free space but no free
+/// inode. The system reports that with the same error as a full disk.
+#[cfg(unix)]
+pub fn is_out_of_inodes(path: &Path) -> bool {
+    if is_mounted() {
+        return false;
+    }
+
+    let path = Path::new(".").join(path);
+    let stats = path.ancestors().find_map(|ancestor| rustix::fs::statvfs(ancestor).ok());
+    // A file system without a limit reports zero inodes.
+    stats.is_some_and(|stats| stats.f_files > 0 && stats.f_favail == 0 && stats.f_bavail > 0)
+}

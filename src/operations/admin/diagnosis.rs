@@ -160,7 +160,8 @@ fn memory_problem(usage: &MemoryUsage) -> Option<Problem> {
 fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {
     if published.disk_space == DiskSpace::Full {
         let cause = "the log has no space for commands";
-        problems.push(Problem::unready("disk_full", cause, "free space or enlarge the volume"));
+        let remedy = "free space or inodes, or enlarge the volume";
+        problems.push(Problem::unready("disk_full", cause, remedy));
     }
     if published.progress.is_disk_stalled {
         let cause = "a write to the log has not returned within `disk_stall`";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use paxos::archive::{
     BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, StoredBackup,
 };
-use paxos::{GroupId, HostService};
+use paxos::{GroupId, HostService, Kinds, Opener};
 use testkit::eventually;
 
 use super::destinations::upload;
@@ -205,5 +205,29 @@ async fn directory_that_has_gone_away_gets_no_backups_until_the_operator_says_so
 
     fs::create_dir(&folder).unwrap();
     operator.prints("backup 1", "file://").await;
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn host_that_restarts_without_a_quorum_shows_the_newest_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    let mut settings = hosts::settings(dir.path(), 3, 3);
+    for own in &mut settings {
+        own.backup.url = Some(bucket.url());
+    }
+
+    let running = hosts::start(&settings).await;
+    until("a backup", || !bucket.backups().is_empty()).await;
+    futures::future::try_join_all(running.iter().map(HostService::shutdown)).await.unwrap();
+    drop(running);
+
+    let kinds = Kinds::new().app("counter", |_| Counter(0)).app("spare", |_| Counter(0));
+    let host = Opener::new(settings.remove(0)).kinds(kinds).host().await.unwrap();
+    let shows_backup = |line: &str| {
+        line.starts_with("paxos_backup_last_success_timestamp_seconds") && !line.ends_with(" 0")
+    };
+    until("its time", || host.probes().get("/metrics").body.lines().any(shows_backup)).await;
+    assert!(!host.health().is_ready());
     host.shutdown().await.unwrap();
 }

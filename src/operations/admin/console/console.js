@@ -122,7 +122,7 @@ function tolerance({ tolerates, members }) {
 /** @param {Survey} survey @returns {Value} */
 function backup({ backups }) {
   if (!backups) return { text: "None scheduled" };
-  if (backups.age_ms === null) return { text: "None yet", tone: "warning" };
+  if (backups.age_ms === null) return { text: "None known", tone: "warning" };
   const tone = backups.age_ms > 2 * backups.interval_ms ? "warning" : undefined;
   return { text: `${formatAge(backups.age_ms)} ago`, tone };
 }

@@ -74,7 +74,11 @@ pub(crate) async fn run(backups: Arc<Backups>, options: BackupOptions) {
     };
     let loops = async {
         // A node that never becomes ready, as on a full disk, should still try.
-        let _ready = timeout(PAUSE_MAX, backups.state.ready()).await;
+        tokio::select! {
+            biased;
+            _ = timeout(PAUSE_MAX, backups.state.ready()) => {}
+            never = Box::pin(taking::keep_listing(&schedule)) => match never {},
+        }
         tokio::join!(
             Box::pin(taking::run(&schedule)),
             Box::pin(upkeep::run(&schedule)),

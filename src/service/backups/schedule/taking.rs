@@ -34,7 +34,7 @@ struct Taking<'a> {
 }
 
 pub(super) async fn run(schedule: &Schedule<'_>) {
-    let mut taking = Taking { schedule, newest: None, listed_at: None, due: Instant::now() };
+    let mut taking = Taking::new(schedule);
     let longest_pause = schedule.longest_pause();
     let mut leadership = schedule.node.leadership();
     let mut backoff = schedule.backoff();
@@ -64,7 +64,25 @@ pub(super) async fn run(schedule: &Schedule<'_>) {
     }
 }
 
-impl Taking<'_> {
+/// Shows the newest backup while the node is not ready, when an operator may consider a restore.
+pub(super) async fn keep_listing(schedule: &Schedule<'_>) -> Infallible {
+    let taking = Taking::new(schedule);
+    let mut backoff = schedule.backoff();
+    loop {
+        sleep(backoff.next_pause()).await;
+        let listed = schedule.destination.inventory(schedule.cluster, Unreadable::Skip).await;
+        if let Ok(inventory) = &listed {
+            taking.publish(&inventory.backups);
+        }
+        schedule.report(Work::Taking, listed.err().map(text));
+    }
+}
+
+impl<'a> Taking<'a> {
+    fn new(schedule: &'a Schedule<'a>) -> Self {
+        Self { schedule, newest: None, listed_at: None, due: Instant::now() }
+    }
+
     async fn step(&mut self, is_leader: bool, progress: &Progress) -> Result<(), String> {
         let Schedule { backups, destination, interval, .. } = *self.schedule;
         self.find_newest().await?;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::types::codec::cbor::Compact;
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::error::catching;
 
 /// Begins the reason for a refusal. No CBOR begins with it.
 const REFUSED: u8 = 0xff;
@@ -85,7 +86,7 @@ impl<T: Eq> Eq for Reply<T> {}
 impl<T: Serialize> Serialize for Reply<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let encoded = self.encoded.get_or_init(|| match &self.value {
-            Ok(value) => Compact::of(value),
+            Ok(value) => catching(|| Compact::of(value)).map_err(CodecError).flatten(),
             Err(reason) => Ok(Compact::Allocated([&[REFUSED], reason.as_bytes()].concat())),
         });
         serializer.serialize_bytes(encoded.as_ref().map_err(ser::Error::custom)?.as_bytes())
@@ -98,7 +99,8 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Reply<T> {
         if let Some(reason) = bytes.strip_prefix(&[REFUSED]) {
             return Ok(Self::of(Err(String::from_utf8_lossy(reason).into_owned())));
         }
-        cbor::decode(&bytes, DEFAULT_NESTING_MAX).map(Self::new).map_err(de::Error::custom)
+        let decoded = catching(|| cbor::decode(&bytes, DEFAULT_NESTING_MAX));
+        decoded.map_err(CodecError).flatten().map(Self::new).map_err(de::Error::custom)
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) struct Audited {
     /// The state after the last command or copy.
     current: Mutex<(Slot, Arc<Summary>)>,
     audit: OnceLock<Arc<SharedAudit>>,
-    inherited_panic: AtomicU64,
+    last_panic: AtomicU64,
 }
 
 impl Audited {
@@ -75,18 +75,12 @@ impl Audited {
         let tables = schema.own_tables().iter();
         let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
-        Self {
-            program,
-            declared,
-            current,
-            audit: OnceLock::new(),
-            inherited_panic: AtomicU64::new(0),
-        }
+        Self { program, declared, current, audit: OnceLock::new(), last_panic: AtomicU64::new(0) }
     }
 
     /// Reads the last panic of tables that were just opened or restored.
     pub(super) fn inherit_panic(&self, schema: &Schema, state: &State) -> io::Result<()> {
-        self.inherited_panic.store(panics::last_slot(schema, state)?.number(), Ordering::Relaxed);
+        self.last_panic.store(panics::last_slot(schema, state)?.number(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -122,6 +116,7 @@ impl Audited {
     }
 
     pub(super) fn on_panic(&self, slot: Slot) {
+        self.last_panic.store(slot.number(), Ordering::Relaxed);
         if let Some(audit) = self.audit.get() {
             audit.change(|standing| standing.on_panic(slot));
         }
@@ -176,13 +171,13 @@ impl Replayable for Audited {
     fn fork(&self) -> Option<Box<dyn Replayable>> {
         let current = Mutex::new(self.current().clone());
         let audit = OnceLock::new();
-        let inherited_panic = AtomicU64::new(0);
+        let last_panic = AtomicU64::new(0);
         Some(Box::new(Self {
             program: self.program,
             declared: Vec::new(),
             current,
             audit,
-            inherited_panic,
+            last_panic,
         }))
     }
 
@@ -207,8 +202,8 @@ impl Replayable for Audited {
         Err(no_second_copy())
     }
 
-    fn inherited_panic(&self) -> Slot {
-        Slot::new(self.inherited_panic.load(Ordering::Relaxed))
+    fn last_panic(&self) -> Slot {
+        Slot::new(self.last_panic.load(Ordering::Relaxed))
     }
 
     fn observe(&self, audit: &Arc<SharedAudit>) {

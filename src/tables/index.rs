@@ -217,7 +217,7 @@ impl View {
         IndexView { view: self, keys, table: self.declared(index.table), index }
     }
 
-    fn find_index(&self, name: &str, types: TypeId) -> io::Result<&Declared> {
+    pub(super) fn find_index(&self, name: &str, types: TypeId) -> io::Result<&Declared> {
         let mut declared = self.schema.indexes.iter().map(|index| &index.keys);
         let Some(keys) = declared.find(|keys| keys.name == name && keys.types == types) else {
             return Err(unsupported(format!(

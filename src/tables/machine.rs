@@ -37,7 +37,7 @@ use crate::base::blocking::spawn_blocking;
 use crate::base::migration_step::{Build, MigrationStep};
 use crate::service::StateDir;
 use crate::types::codec::{CodecError, cbor};
-use crate::types::error::Rejection;
+use crate::types::error::{Rejection, catching};
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::migrations::Migrations;
 use crate::types::machine::{
@@ -182,10 +182,12 @@ impl<A: TableApp> StateMachine for Tables<A> {
     fn describe_error(reply: &Self::Reply) -> String {
         match reply.value() {
             Ok(Ok(_)) => String::new(),
-            Ok(Err(error)) => match cbor::encode_one_way(error) {
-                Ok(bytes) => cbor::json::render(&bytes, true).to_string(),
-                Err(error) => error.0,
-            },
+            Ok(Err(error)) => {
+                match catching(|| cbor::encode_one_way(error)).map_err(CodecError).flatten() {
+                    Ok(bytes) => cbor::json::render(&bytes, true).to_string(),
+                    Err(error) => error.0,
+                }
+            }
             Err(reason) => reason.clone(),
         }
     }

@@ -63,9 +63,9 @@ pub(super) struct Panics {
 }
 
 impl Panics {
-    /// Begins a slot on this thread, which may have run other code.
-    pub(super) fn forget_place() {
-        PLACE.set(None);
+    /// Returns whether code on this thread has panicked since the last call.
+    pub(super) fn forget_place() -> bool {
+        PLACE.take().is_some()
     }
 
     pub(super) fn add_and_report(&mut self, new: Self, dir: &StateDir) {

@@ -243,7 +243,11 @@ impl Transaction {
         match (refusal, outcome) {
             (None, Ok(outcome)) => Ok(outcome),
             (Some(reason), _) if is_panic == Some(true) => Err(self.record_panic(&reason)),
-            (Some(reason), _) => Err(reason),
+            (Some(reason), _) => {
+                // Release 0.1.5 refuses a row whose code panics without a note, and a later one may accept it.
+                self.must_be_stored |= Panics::forget_place();
+                Err(reason)
+            }
             (None, Err(panic)) if is_panic.is_some() => Err(self.record_panic(panic.as_ref())),
             (None, Err(panic)) => resume_unwind(panic),
         }

@@ -58,6 +58,10 @@ impl Transaction {
         let schema = Arc::clone(&self.schema);
         let mut refusals = Vec::new();
         for index in schema.unique_indexes(self.level).filter(|index| index.table == position) {
+            if index.index.unique_levels().contains(&self.level) {
+                self.or_fail(self.find_index(index.keys.name, index.keys.types));
+            }
+
             let row = self.or_unwind(schema.tables[position].decode_row(&new.key, &new.row));
             for (entry, content) in self.or_fail(index.entries(&new.key, &*row)) {
                 let key = entry.slice(..content.hash as usize);
@@ -133,11 +137,14 @@ pub(super) fn check_functions_agree(
         if constraints(schema).any(|own| own.index == index)
             && stored.get(&index).is_some_and(IndexSummary::is_usable)
             && !verified.contains_key(&index)
+            && !schema.droppable.contains(&index)
         {
             return Err(unsupported(format!(
                 "this release changes the function of the unique index {index:?}, so its replicas would \
                  accept other writes than those of the previous one; restore the function, end the \
-                 index with `until`, and add another with `unique_from`"
+                 index with `until`, and add another with `unique_from`; if the function did not depend \
+                 on its row alone, correct it, stop all nodes, and start them once with the index's \
+                 name in the setting `drop_fields` (PAXOS_DROP_FIELDS)"
             )));
         }
     }

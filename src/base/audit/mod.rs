@@ -89,8 +89,8 @@ pub(crate) trait Replayable: Send + Sync {
     fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
     /// Gives the audit to a state that stores itself when it is closed. Rule H20.
     fn observe(&self, _audit: &Arc<SharedAudit>) {}
-    /// Returns the slot of the last panic in the state as it was opened or restored, or zero. Rule H22.
-    fn inherited_panic(&self) -> Slot {
+    /// Returns the last slot in which a command of this state has panicked, or zero. Rule H22.
+    fn last_panic(&self) -> Slot {
         Slot::ZERO
     }
 }

@@ -265,8 +265,9 @@ pub enum Uncertainty {
     /// This node fell behind and installed a snapshot, which may include the command.
     #[error("the command may be in a snapshot that this node installed")]
     Skipped,
-    /// The command was retried, but the session in which it may have been applied is gone.
-    #[error("the session expired before the command could be retried")]
+    /// The command was retried, but the session in which it may have been applied is gone. On tables
+    /// in which any command has panicked, a lost reply has this result too.
+    #[error("the session expired before the command could be retried, or has lost its outcome")]
     SessionLost,
 }
 
@@ -598,6 +599,12 @@ pub enum StopReason {
         /// Whether the replica must be rebuilt.
         is_damaged: bool,
     },
+}
+
+/// Runs code that changes no state, and returns the message if it panics.
+pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    outcome.map_err(|panic| format!("its code panicked: {}", panic_message(panic.as_ref())))
 }
 
 /// Extracts the message of a caught panic.

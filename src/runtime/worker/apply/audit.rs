@@ -272,7 +272,7 @@ impl<M: StateMachine> Applier<M> {
         self.forget_replay();
         let Some(auditee) = &mut self.auditee else { return };
         auditee.note_ignored_fields(&self.inbox.shared);
-        let panic = auditee.records.recorder.state().inherited_panic();
+        let panic = auditee.records.recorder.state().last_panic();
         auditee.audit.change(|standing| {
             standing.on_restored(self.applied);
             standing.on_panic_found(panic, Slot::ZERO);

@@ -66,7 +66,7 @@ impl<M: StateMachine> Applier<M> {
 
         let stored = loaded.as_ref().ok().and_then(|(_, record)| record.as_ref());
         let recorded_slot = stored.map_or(Slot::ZERO, |stored| stored.slot);
-        let panic = auditee.records.recorder.state().inherited_panic();
+        let panic = auditee.records.recorder.state().last_panic();
         auditee.audit.change(|standing| standing.on_panic_found(panic, recorded_slot));
 
         let (initial, record) = match loaded {

@@ -12,7 +12,7 @@ use crate::runtime::pipeline::run::{Callers, Retry};
 use crate::runtime::pipeline::session::{RequestPosition, opens};
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::worker::dedup::Disposition;
-use crate::types::error::{ClientError, Rejection, StopReason};
+use crate::types::error::{ClientError, Rejection, StopReason, Uncertainty};
 use crate::types::machine::StateMachine;
 use crate::types::request::Applied;
 
@@ -105,7 +105,7 @@ impl<M: StateMachine> Applier<M> {
             None => return,
             Some(Callers::One(waiting)) => waiting,
             Some(run) => {
-                let cached_reply = || self.dedup.cached_reply(command, disposition, slot);
+                let cached_reply = || self.cached_reply(command, disposition, slot);
                 self.reply_to_run(run, group.map_or_else(cached_reply, Ok), slot);
                 return;
             }
@@ -131,6 +131,22 @@ impl<M: StateMachine> Applier<M> {
         self.inbox.release();
     }
 
+    fn cached_reply<T: Serialize + DeserializeOwned>(
+        &self,
+        command: &Command,
+        disposition: Disposition,
+        slot: Slot,
+    ) -> Result<T, ClientError> {
+        let last_panic = || Some(self.auditee.as_ref()?.records.recorder.state().last_panic());
+        match self.dedup.cached_reply(command, disposition, slot) {
+            // This may be a command that was undone.
+            Err(ClientError::ReplyNotKept { .. }) if last_panic() > Some(Slot::ZERO) => {
+                Err(ClientError::Unknown(Uncertainty::SessionLost))
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Sends a client the new reply, or else the cached outcome of an earlier attempt.
     fn reply<T: Serialize + DeserializeOwned + 'static>(
         &mut self,
@@ -143,7 +159,7 @@ impl<M: StateMachine> Applier<M> {
     ) {
         let outcome = match reply {
             Some(reply) => Ok(reply),
-            None => self.dedup.cached_reply(command, disposition, slot),
+            None => self.cached_reply(command, disposition, slot),
         };
 
         reply_tx.send(match outcome {

@@ -11,7 +11,7 @@ use crate::base::problem::Problem;
 use crate::runtime::mailbox::{Schedule, TimerCommand, WorkerEvent};
 use crate::runtime::status::Leadership;
 use crate::runtime::wire::payload::Payload;
-use crate::types::error::{Rejection, StopReason, panic_message};
+use crate::types::error::{Rejection, StopReason, catching, panic_message};
 use crate::types::machine::{MigrationStatus, StateMachine};
 
 const MIGRATING: &str = "migrating";
@@ -116,7 +116,8 @@ impl<M: StateMachine> Applier<M> {
 
     /// Returns a command's bytes in sorted order, because two equal hash maps iterate differently.
     fn identify(&self, command: &M::Command) -> Vec<u8> {
-        let mut bytes = Vec::from(self.codec.encode(command).unwrap_or_default());
+        let encoded = catching(|| self.codec.encode(command).unwrap_or_default());
+        let mut bytes = Vec::from(encoded.unwrap_or_default());
         bytes.sort_unstable();
         bytes
     }
@@ -183,7 +184,9 @@ impl<M: StateMachine> Applier<M> {
                 slot,
                 due,
                 error,
-                payload: self.encode_timer_command(&command),
+                payload: catching(|| self.encode_timer_command(&command))
+                    .map_err(Rejection::Codec)
+                    .flatten(),
             })
         });
         // The driver may have stopped already.

@@ -9,6 +9,7 @@ mod life;
 mod map;
 mod migrations;
 mod model;
+mod nearby_panics;
 mod panics;
 mod rare_rows;
 mod recipes;

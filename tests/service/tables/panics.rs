@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
 use paxos::tables::{Index, Tables};
-use paxos::{ClientError, Rejection, ServiceError};
+use paxos::{ClientError, Rejection, RequestNumber, ServiceError, SessionRequest, Uncertainty};
 use testkit::{PATIENCE, until_within};
 use tokio::time::{sleep, timeout};
 
@@ -251,5 +251,54 @@ fn changed_function_of_a_unique_index_is_refused_and_the_same_one_is_not() {
         let node = restart::<FIXED>(&cluster, 0, UNIQUE).await;
         book(&node, "2", "Alan").await;
         assert_mentions(&node.execute(check_in("3", "Ada")).await.unwrap_err(), "by_guest");
+    });
+}
+
+#[test]
+fn drop_fields_lets_a_changed_unique_function_start_and_is_needed_only_once() {
+    const UNIQUE: Release = Release { indexes: &[&BY_NAME.unique()], ..FIRST };
+    const CHANGED: Release = Release { indexes: &[&BY_INITIAL.unique()], ..FIRST };
+
+    simulate(async {
+        let (mut cluster, _nodes) = found::<FAULTY>(1, UNIQUE).await;
+        assert_mentions(&refusal(&cluster, CHANGED).await, "`drop_fields`");
+
+        for names in [vec!["by_guest".to_owned()], Vec::new()] {
+            cluster.settings_mut().drop_fields = names;
+            let node = restart::<FAULTY>(&cluster, 0, CHANGED).await;
+            let error = node.execute(check_in("2", "Alan")).await.unwrap_err();
+            assert_mentions(&error, "another row has the key \"A\"");
+        }
+    });
+}
+
+#[test]
+fn unusable_unique_index_rejects_inserts() {
+    const ERRATIC: Release = Release { indexes: &[&BY_CALL.unique()], ..FIRST };
+
+    simulate(async {
+        let (_cluster, nodes) = found::<FAULTY>(1, ERRATIC).await;
+        let outcome = nodes[0].execute(check_in("2", "Ada")).await;
+        assert_mentions(&expect_panic(outcome), "`index_unusable`");
+        assert_rooms(&nodes, &["1=Ada"]).await;
+    });
+}
+
+#[test]
+fn retry_of_a_command_that_panicked_is_unknown_after_a_restart() {
+    simulate(async {
+        let (cluster, _nodes) = found::<FAULTY>(1, FIRST).await;
+        let client = paxos::connect::<Tables<Hotel<FAULTY>>>(cluster.settings(0)).await.unwrap();
+        let session = client.open_session(PATIENCE).await.unwrap();
+        let number = RequestNumber::new(1);
+        let request = SessionRequest { session, request: number, acknowledged_below: number };
+        let outcome = client.execute_in_session(request, check_in("2", EMILE)).await;
+        expect_panic(outcome.map(|applied| applied.reply));
+
+        kill(&cluster, &[0]).await;
+        let node = restart::<FIXED>(&cluster, 0, FIRST).await;
+        let outcome = client.execute_in_session(request, check_in("2", EMILE)).await;
+        assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::SessionLost)));
+        assert_eq!(rows(&node, ROOMS).await, WITHOUT_EMILE);
     });
 }

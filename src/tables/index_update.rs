@@ -20,7 +20,7 @@ const CHECKED_SLOTS: u64 = 16;
 type Entries = Vec<(Bytes, Row)>;
 
 pub(super) fn unusable(cause: &io::Error) -> Problem {
-    let remedy = "this node rejects the requests that read the index; roll out a release whose function \
+    let remedy = "this node rejects the requests that need the index; roll out a release whose function \
                   depends only on its row, and never panics";
     Problem::warning(PROBLEM, cause.to_string(), remedy)
 }

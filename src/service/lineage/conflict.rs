@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::service::blocking::blocking;
@@ -104,21 +104,13 @@ pub(crate) async fn concede(
             tracing::error!(%error, "cannot record the order");
         }
 
-        // The winner may refuse requests until it learns of this stop.
-        let winner_address = address.clone();
-        let report = async {
-            if is_ordered {
-                drop(state.introduce(&winner_address).await);
-            }
-        };
-
         let bound_in = is_ordered.then_some(view.membership.epoch());
         let request = Request::Concede { cluster: view.cluster, winner, address, bound_in };
         let members = view.membership.members().filter(|member| connected.contains(&member.id));
         let notices = members
             .filter_map(|member| member.addresses.first())
             .map(|address| exchange::call(&state.endpoint, address, &request, NOTICE_TIMEOUT));
-        drop(timeout(NOTICE_TIMEOUT, join(join_all(notices), Box::pin(report))).await);
+        drop(timeout(NOTICE_TIMEOUT, join_all(notices)).await);
     }
     error
 }

@@ -34,7 +34,7 @@ pub(crate) fn add(
         let mut addresses: Vec<_> =
             sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
         let contest = lineage.order_for(cluster).and_then(Order::open_contest);
-        addresses.extend(contest.map(|contest| contest.address.clone()));
+        addresses.extend(contest.cloned());
         let ends_wait = is_unstarted && lineage.order_for(cluster).is_some();
         if addresses.is_empty() && !ends_wait {
             unknown.push(cluster);

@@ -147,7 +147,7 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
     }
 }
 
-/// Returns the new record of a recovery, if `node` shows that the old cluster leads or is stopping.
+/// Returns the new record of a recovery, if `node` shows that the old cluster leads.
 ///
 /// A restore records nothing, because stopping or emptying the old nodes must complete it.
 fn order_after_meeting(
@@ -162,13 +162,9 @@ fn order_after_meeting(
     if order.is_restore() || order.is_explicit || node.order_for(cluster).is_some() {
         return None;
     }
-    if node.lineage().is_some_and(|lineage| lineage.superseded_by == Some(cluster)) {
-        return Some(order.obeyed_by(theirs.replica));
-    }
 
     let begins = verdict == Verdict::Refuse && theirs.is_leader() && order.open_contest().is_none();
-    let voters = theirs.membership.voters().iter().map(|voter| voter.id);
-    begins.then(|| order.contested(address.to_owned(), voters.collect()))
+    begins.then(|| order.contested(address))
 }
 
 /// Returns whether earlier meetings show that the order of `own` does not stop the cluster of `node`.
@@ -208,7 +204,7 @@ fn remedy(disputes: &Disputes, own: ClusterId, other: ClusterId) -> String {
 pub(crate) async fn enforce_contest(disputes: &Disputes, own: ClusterId) {
     let state = &disputes.state;
     let recorded = state.discovery.lineage.borrow().orders.iter().find_map(|order| {
-        Some(Rival { cluster: order.cluster, address: order.open_contest()?.address.clone() })
+        Some(Rival { cluster: order.cluster, address: order.open_contest()?.clone() })
     });
     if let Some(rival) = recorded {
         state.discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY));

@@ -83,7 +83,10 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         let is_running = state.node().is_some();
         let Some(view) = state.view() else { continue };
 
-        examine_callers(members, &round, &mut rivals).await;
+        let callers = core::mem::take(&mut *members.callers());
+        for (address, node) in &callers {
+            examine(members, address, node, &round, &mut rivals).await;
+        }
         let now = Instant::now();
         expire_rivals(members, &mut rivals, now);
         rivals::enforce_contest(&members.disputes, view.cluster).await;
@@ -123,19 +126,6 @@ async fn probe_missing(members: &Members, directory: &Directory) {
                 due.insert(address.clone(), now + retry_interval);
                 probes.push(probe(address));
             }
-        }
-    }
-}
-
-async fn examine_callers(members: &Members, round: &Round, rivals: &mut Rivals) {
-    let callers = core::mem::take(&mut *members.callers());
-    for (address, node) in callers {
-        let has_stopped = node.lineage().is_some_and(|theirs| theirs.superseded_by.is_some());
-        if has_stopped && members.state.node().is_none() {
-            // It will not call again, so its report is kept until the replica runs.
-            members.note_caller(address, node);
-        } else {
-            examine(members, &address, &node, round, rivals).await;
         }
     }
 }

@@ -1,7 +1,5 @@
 //! The record of the clusters that this one replaces, and of those that a new node has seen.
 
-use std::collections::BTreeSet;
-
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::KeyPin;
 use serde::{Deserialize, Serialize};
@@ -42,20 +40,9 @@ pub(crate) struct Order {
     pub(crate) is_explicit: bool,
     /// Where to deliver an explicit order.
     pub(crate) addresses: Vec<String>,
-    /// The last time that the cluster kept leading despite this recovery.
+    /// Where the cluster was found leading despite this recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) contest: Option<Contest>,
-}
-
-/// A meeting with the leader of a cluster that a recovery did not stop. The greater of two is kept.
-#[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
-pub(crate) struct Contest {
-    /// Rises if the cluster leads again after it had stopped.
-    number: u32,
-    pub(crate) address: String,
-    voters: BTreeSet<ReplicaId>,
-    /// The members that have since reported that they stopped for the order.
-    stopped: BTreeSet<ReplicaId>,
+    pub(crate) contest: Option<String>,
 }
 
 impl Order {
@@ -75,27 +62,14 @@ impl Order {
         self.survivor.is_none() && !self.is_explicit
     }
 
-    /// Returns the contest, unless an explicit order or the stop of enough voters has ended it.
-    pub(crate) fn open_contest(&self) -> Option<&Contest> {
-        let contest = self.contest.as_ref().filter(|_| !self.is_explicit)?;
-        let remaining = contest.voters.difference(&contest.stopped).count();
-        (remaining * 2 > contest.voters.len()).then_some(contest)
+    /// Returns the address of the contest, unless an explicit order has ended it.
+    pub(crate) fn open_contest(&self) -> Option<&String> {
+        self.contest.as_ref().filter(|_| !self.is_explicit)
     }
 
-    /// Returns this order after its cluster, which has `voters`, was found leading at `address`.
-    pub(crate) fn contested(&self, address: String, voters: BTreeSet<ReplicaId>) -> Self {
-        let number = self.contest.as_ref().map_or(0, |last| last.number.saturating_add(1));
-        let contest = Contest { number, address, voters, stopped: BTreeSet::new() };
-        Self { contest: Some(contest), ..self.clone() }
-    }
-
-    /// Returns this order after `member` of its cluster has stopped for it.
-    pub(crate) fn obeyed_by(&self, member: ReplicaId) -> Self {
-        let mut order = self.clone();
-        if let Some(contest) = &mut order.contest {
-            contest.stopped.insert(member);
-        }
-        order
+    /// Returns this order after its cluster was found leading at `address`.
+    pub(crate) fn contested(&self, address: &str) -> Self {
+        Self { contest: Some(address.to_owned()), ..self.clone() }
     }
 }
 
@@ -165,13 +139,7 @@ impl Lineage {
             known.addresses.extend(order.addresses);
             known.addresses.sort();
             known.addresses.dedup();
-            known.contest = match (known.contest.take(), order.contest) {
-                (Some(own), Some(other)) if own.number == other.number => {
-                    let stopped = &own.stopped | &other.stopped;
-                    Some(Contest { stopped, ..own.max(other) })
-                }
-                (own, other) => own.max(other),
-            };
+            known.contest = known.contest.take().max(order.contest);
         } else if self.cluster != Some(order.cluster) {
             self.orders.insert(0, order);
             self.orders.truncate(ORDERS_MAX);

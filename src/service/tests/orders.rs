@@ -311,7 +311,7 @@ fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
 }
 
 #[test]
-fn refusal_of_a_recovered_node_ends_when_the_old_majority_stops_for_it() {
+fn refusal_of_a_recovered_node_needs_an_order_even_after_the_old_majority_has_stopped() {
     simulate(async {
         let site = Site::new().await;
         let (recovered, old) = contested_recovery(&site).await;
@@ -319,27 +319,24 @@ fn refusal_of_a_recovered_node_ends_when_the_old_majority_stops_for_it() {
 
         let reachable = site.open(0).await;
         join_all(old.iter().map(loses_conflict)).await;
+        reports(&reachable, "requests are refused").await;
+        follow_advice(&reachable).await;
         assert_eq!(say(&reachable, "later").await, 1);
     });
 }
 
 #[test]
 fn members_share_a_contest_and_an_outdated_record_neither_reopens_nor_ends_it() {
-    let voters = [1, 2, 3].map(ReplicaId::new);
-    let contested = |order: &Order| order.contested("old:7000".to_owned(), voters.into());
-    let recovery = Order::recovery(ClusterId::new(7), voters[0]);
-    let first = contested(&recovery);
+    let recovery = Order::recovery(ClusterId::new(7), ReplicaId::new(1));
+    let first = recovery.contested("old:7000");
 
     let mut member = Lineage::default();
     for (order, is_open) in [
         (recovery.clone(), false),
         (first.clone(), true),
         (recovery, true),
-        (first.obeyed_by(voters[1]), true),
-        (first.obeyed_by(voters[2]), false),
-        (first.clone(), false),
-        (contested(&first), true),
-        (first.obeyed_by(voters[1]).obeyed_by(voters[2]), true),
+        (Order { is_explicit: true, ..first.clone() }, false),
+        (first, false),
     ] {
         member.merge(&Lineage { orders: vec![order], ..Lineage::default() });
         assert_eq!(member.orders[0].open_contest().is_some(), is_open, "{member:?}");

@@ -97,7 +97,7 @@ async fn revisions_give_a_linearizable_order_under_faults() {
 async fn a_watch_that_is_not_read_costs_no_memory() {
     const WRITERS: usize = 256;
     const ROUNDS: usize = 10;
-    const EACH: usize = 1_000_000 / WRITERS / ROUNDS;
+    let each = asked("STORM_WRITES", 1_000_000) as usize / WRITERS / ROUNDS;
     let nodes = Nodes::start().await;
     let endpoints = nodes.endpoints();
     let mut watching = Client::connect(&endpoints[0]).await.unwrap().watch().await.unwrap();
@@ -111,8 +111,8 @@ async fn a_watch_that_is_not_read_costs_no_memory() {
             let (endpoint, value) = (endpoints[writer % endpoints.len()].clone(), value.clone());
             tokio::spawn(async move {
                 let (client, mut newest) = (Client::connect(&endpoint).await.unwrap(), 0);
-                for number in 0..EACH {
-                    let key = format!("k{}", (writer * EACH + number) % 1_000);
+                for number in 0..each {
+                    let key = format!("k{}", (writer * each + number) % 1_000);
                     newest = client.put(key, value.clone()).await.unwrap();
                 }
                 newest
@@ -127,7 +127,7 @@ async fn a_watch_that_is_not_read_costs_no_memory() {
             client.call("/etcdserverpb.KV/Compact", request).await.unwrap();
         memory.push(nodes.memory_mib(0));
     }
-    eprintln!("MiB of the member with the watch, after each hundred thousand: {memory:?}");
+    eprintln!("MiB of the member with the watch, after each round: {memory:?}");
     let (early, late) = (memory[1], memory[ROUNDS - 1]);
     assert!(late < early + early / 2 + 20, "{memory:?}");
     let mut told = 0;

@@ -503,7 +503,6 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Waits until this node has applied every command acknowledged before this call.
-    #[cfg(feature = "service")]
     pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let request_kind = RequestKind::Read(Consistency::Linearizable);

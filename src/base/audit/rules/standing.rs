@@ -216,6 +216,7 @@ impl Standing {
     }
 
     /// Notes that a command in `slot` has panicked, and was undone. Rules H22 and H23.
+    #[allow(dead_code, reason = "only tables undo a command")]
     pub(crate) fn on_panic(&mut self, slot: Slot) {
         if slot <= self.foreign_through && self.replay_objection().is_none() {
             self.replay = Replay::Changed { slot, field: "a command that now panics".to_owned() };

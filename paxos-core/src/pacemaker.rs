@@ -12,6 +12,7 @@
 //!   back off exponentially (E11).
 
 mod lease;
+mod peer_timeouts;
 mod quiescence;
 
 use core::time::Duration;
@@ -86,6 +87,8 @@ struct PeerState {
     durable_committed: Slot,
     /// The last slot that the peer accepted under a ballot of this replica.
     voted: Option<(Ballot, Slot)>,
+    /// Replaces the election timeout for this peer. Rule E19.
+    timeout: Option<Duration>,
 }
 
 /// Timer and heartbeat state.
@@ -201,6 +204,7 @@ impl Pacemaker {
                     priority: Priority::default(),
                     durable_committed: Slot::ZERO,
                     voted: None,
+                    timeout: None,
                 },
             }
         };
@@ -259,7 +263,11 @@ impl Pacemaker {
 
     /// Rule E6.
     pub(crate) fn arm_election(&mut self, now: Time) {
-        let delay = self.election_timeout + self.draw(self.election_jitter);
+        self.arm_election_after(self.election_timeout, now);
+    }
+
+    fn arm_election_after(&mut self, timeout: Duration, now: Time) {
+        let delay = timeout.max(self.election_timeout) + self.draw(self.election_jitter);
         self.arm_at(Timer::Election, now.after(delay));
     }
 
@@ -294,8 +302,8 @@ impl Pacemaker {
         preferred
     }
 
-    pub(crate) fn arm_transfer(&mut self, now: Time) {
-        self.arm_at(Timer::Transfer, now.after(self.election_timeout));
+    pub(crate) fn arm_transfer(&mut self, to: ReplicaId, now: Time) {
+        self.arm_at(Timer::Transfer, now.after(self.timeout_for(to).max(self.election_timeout)));
     }
 
     /// Returns whether half of the transfer timeout has passed, after which the leader stops
@@ -403,7 +411,7 @@ impl Pacemaker {
         self.sequence += 1;
         self.sent.push_front(now);
 
-        let recently = self.recently(now);
+        let recently = now.before(self.longest_timeout(self.peers.iter()));
         while self.sent.back().is_some_and(|at| *at < recently) {
             self.sent.pop_back();
         }
@@ -571,19 +579,13 @@ impl Pacemaker {
 
     // --- connectivity and leader detection
 
-    /// Returns the earliest time that counts as recent.
-    fn recently(&self, now: Time) -> Time {
-        now.before(self.election_timeout)
-    }
-
-    fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
-        at.is_some_and(|at| at >= self.recently(now))
+    fn is_recent(&self, peer: &PeerState, at: Option<Time>, now: Time) -> bool {
+        at.is_some_and(|at| at >= now.before(self.timeout_of(peer)))
     }
 
     /// Returns the peers that are connected in both directions. Rule E1.
     fn connected(&self, now: Time) -> impl Iterator<Item = &PeerState> {
-        let recently = self.recently(now);
-        self.peers.iter().filter(move |peer| peer.echoed.is_some_and(|at| at >= recently))
+        self.peers.iter().filter(move |peer| self.is_recent(peer, peer.echoed, now))
     }
 
     pub(crate) fn connected_peers(&self, now: Time) -> Vec<ReplicaId> {
@@ -603,7 +605,7 @@ impl Pacemaker {
     fn eligible_voters(&self, now: Time) -> impl Iterator<Item = &PeerState> {
         self.connected(now).filter(move |peer| {
             peer.votes
-                && self.is_recent(peer.heard_at, now)
+                && self.is_recent(peer, peer.heard_at, now)
                 && peer.connectivity == Connectivity::Quorum
         })
     }
@@ -650,7 +652,7 @@ impl Pacemaker {
 
     /// Returns whether a heartbeat from the peer arrived recently.
     pub(crate) fn hears(&self, id: ReplicaId, now: Time) -> bool {
-        self.peers.iter().any(|peer| peer.id == id && self.is_recent(peer.heard_at, now))
+        self.peers.iter().any(|peer| peer.id == id && self.is_recent(peer, peer.heard_at, now))
     }
 
     /// Returns whether this replica and its connected peers form both kinds of quorum. Rule E2.
@@ -668,25 +670,30 @@ impl Pacemaker {
 
     /// Returns the highest ballot of a quorum-connected leader heard directly and recently.
     pub(crate) fn heard_leader(&self, now: Time) -> Option<Ballot> {
-        self.leaders(now, self.election_timeout).max()
+        self.leader_within(now, |timeout| timeout)
     }
 
     /// Returns the leader to name in heartbeats: one heard recently enough that it will not time
     /// out before the next heartbeat.
     pub(crate) fn vouches_for(&self, now: Time) -> Option<Ballot> {
-        self.leaders(now, self.election_timeout.saturating_sub(self.heartbeat_interval)).max()
+        self.leader_within(now, |timeout| {
+            timeout.min(self.election_timeout).saturating_sub(self.heartbeat_interval)
+        })
     }
 
-    fn leaders(&self, now: Time, within: Duration) -> impl Iterator<Item = Ballot> {
-        let recently = now.before(within);
-        self.claims.iter().filter(move |(_, at)| *at >= recently).map(|(ballot, _)| *ballot)
+    /// `age_max` gives the age up to which a claim counts, from the timeout for its sender.
+    fn leader_within(&self, now: Time, age_max: impl Fn(Duration) -> Duration) -> Option<Ballot> {
+        let recently = |ballot: &Ballot| now.before(age_max(self.timeout_for(ballot.leader())));
+        let recent = self.claims.iter().filter(|(ballot, at)| *at >= recently(ballot));
+        recent.map(|(ballot, _)| *ballot).max()
     }
 
     /// Returns whether a connected peer names a third replica as leader, and that replica has not
-    /// denied it.
+    /// denied it. A peer beyond the nearest quorum notices a failure too late to count.
     pub(crate) fn is_vouched(&self, now: Time) -> bool {
         self.connected(now).any(|peer| {
-            self.is_recent(peer.heard_at, now)
+            self.is_recent(peer, peer.heard_at, now)
+                && self.timeout_of(peer) <= self.election_timeout
                 && peer.leader.is_some_and(|ballot| {
                     ballot.leader() != peer.id
                         && ballot.leader() != self.own
@@ -700,7 +707,7 @@ impl Pacemaker {
     fn denies(&self, ballot: Ballot, now: Time) -> bool {
         self.peers.iter().any(|peer| {
             peer.id == ballot.leader()
-                && self.is_recent(peer.heard_at, now)
+                && self.is_recent(peer, peer.heard_at, now)
                 && (peer.leader != Some(ballot) || peer.connectivity == Connectivity::Partial)
         })
     }

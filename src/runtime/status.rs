@@ -284,6 +284,8 @@ pub(crate) struct Slowness {
     pub(crate) write: Option<Duration>,
     /// The election timeout in effect.
     pub(crate) election_timeout: Duration,
+    /// The timeout for the peer with the longest round trip.
+    pub(crate) link_timeout: Duration,
     pub(crate) is_timeout_fixed: bool,
 }
 

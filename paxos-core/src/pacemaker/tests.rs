@@ -184,3 +184,36 @@ fn same_round_a_peer_that_follows_one_leader_does_not_support_the_other() {
     assert!(!pacemaker.says_promised(PEER, LOW, at(0)));
     assert!(pacemaker.denies(LOW, at(0)));
 }
+
+/// **E19** A replica waits for each peer by the timeout of its own link: in E1, E3 and E7, and when the
+/// peer leads or campaigns. A campaign waits by the longest timeout of a connected voter. A peer whose
+/// timeout exceeds the election timeout cannot vouch for a leader.
+#[test]
+fn e19_slow_peer_is_waited_for_but_delays_no_election() {
+    let mut pacemaker = start(&three());
+    pacemaker.set_peer_timeout(PEER, Duration::from_secs(4));
+    pacemaker.next_heartbeat(at(0));
+    let led = Heartbeat { leader: Some(Ballot::new(1, THIRD)), ..heartbeat(1) };
+    pacemaker.on_heartbeat(THIRD, INCARNATION, &led, at(1));
+    pacemaker.next_heartbeat(at(900));
+    let now = at(1000);
+    pacemaker.on_heartbeat(PEER, INCARNATION, &led, now);
+
+    assert_eq!(pacemaker.connected_peers(now), [PEER]);
+    assert_eq!(pacemaker.heard_leader(now), None);
+    assert!(!pacemaker.is_vouched(now));
+
+    pacemaker.await_peer(PEER, now);
+    assert!(pacemaker.deadline(Timer::Election) >= Some(at(5000)));
+    pacemaker.await_peer(THIRD, now);
+    assert!(pacemaker.deadline(Timer::Election) < Some(at(1750)));
+    pacemaker.await_voters(now);
+    assert!(pacemaker.deadline(Timer::Election) >= Some(at(5000)));
+
+    // Once the quorum needs the slow peer, it vouches. The silent one stays disconnected.
+    pacemaker.set_peer_timeout(THIRD, Duration::from_millis(500));
+    let election_timeout = Duration::from_secs(4);
+    pacemaker.set_timeouts(&Config { election_timeout, ..Config::default() });
+    assert!(pacemaker.is_vouched(now));
+    assert_eq!(pacemaker.connected_peers(now), [PEER]);
+}

@@ -102,7 +102,7 @@ impl Replica {
                     self.step_down();
                 }
                 if matches!(self.proposer, Proposer::Idle) {
-                    self.pacemaker.arm_election(now);
+                    self.pacemaker.await_peer(from, now);
                     self.pacemaker.reset_backoff();
                 }
             }
@@ -161,7 +161,7 @@ impl Replica {
                 // or the next slot's voters are staying with another leader.
                 self.step_down();
             } else if waits {
-                self.pacemaker.arm_election(now);
+                self.pacemaker.await_voters(now);
             }
             return;
         }
@@ -264,7 +264,7 @@ impl Replica {
         let own = self.promise_page(ballot, from, usize::MAX);
         self.outbox.send_to_self(own);
         self.pacemaker.note_campaign(self.now);
-        self.pacemaker.arm_election(self.now);
+        self.pacemaker.await_voters(self.now);
         self.pacemaker.arm_retransmit(self.now);
     }
 
@@ -304,12 +304,12 @@ impl Replica {
                 // Each page is progress, for a candidate and for a leader awaiting promises.
                 if campaigns || self.pacemaker.is_armed(Timer::Election) {
                     self.pacemaker.note_campaign(self.now);
-                    self.pacemaker.arm_election(self.now);
+                    self.pacemaker.await_voters(self.now);
                 }
             }
             Step::Waiting if campaigns => {
                 self.pacemaker.note_campaign(self.now);
-                self.pacemaker.arm_election(self.now);
+                self.pacemaker.await_voters(self.now);
             }
             Step::Waiting => {}
             Step::Won => self.begin_leadership(),
@@ -356,7 +356,7 @@ impl Replica {
     pub(super) fn watch_progress(&mut self) {
         if let Proposer::Leading(leadership) = &mut self.proposer {
             leadership.watch(self.learner.committed());
-            self.pacemaker.arm_election(self.now);
+            self.pacemaker.await_voters(self.now);
         }
     }
 
@@ -396,7 +396,7 @@ impl Replica {
         if self.note_taken_over(to) {
             // The transfer target is campaigning. Give it time to win.
             self.step_down();
-            self.pacemaker.arm_election(self.now);
+            self.pacemaker.await_peer(to.leader(), self.now);
             return;
         }
 

@@ -50,10 +50,10 @@ impl Replica {
                 self.outbox.write(Write::Promised(ballot));
                 self.step_down_if_outbid(ballot);
                 // Give the candidate time to win.
-                self.pacemaker.arm_election(self.now);
+                self.pacemaker.await_peer(from, self.now);
             }
             // A request for the next page, or a retransmission: the candidate is still active.
-            PrepareAnswer::PromisedBefore => self.pacemaker.arm_election(self.now),
+            PrepareAnswer::PromisedBefore => self.pacemaker.await_peer(from, self.now),
         }
 
         if first == Slot::MAX {

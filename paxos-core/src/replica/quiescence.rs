@@ -78,7 +78,7 @@ impl Replica {
         self.pacemaker.renew(peer, incarnation, at);
         let leader = self.pacemaker.heard_leader(self.now).map(Ballot::leader);
         if leader == Some(peer) && matches!(self.proposer, Proposer::Idle) {
-            self.pacemaker.arm_election(at);
+            self.pacemaker.await_peer(peer, at);
         }
     }
 

@@ -2,8 +2,11 @@
 //!
 //! Safety depends on none of them. See "Timers" in protocol.md.
 
+use core::time::Duration;
+
 use super::Replica;
 use crate::config::{Config, ConfigError};
+use crate::ids::{ReplicaId, Time};
 
 impl Replica {
     /// Adopts `election_timeout`, `election_jitter`, `disk_stall`, `retransmit_interval`,
@@ -28,5 +31,19 @@ impl Replica {
         self.pacemaker.set_timeouts(&config);
         self.config = config;
         Ok(())
+    }
+
+    /// Sets the time for which this replica waits for one peer, in place of `election_timeout`. It is
+    /// at least three heartbeat intervals. Does nothing for a replica that is not a peer.
+    ///
+    /// Keep `election_timeout` at or above the timeouts of a quorum of connected voters. Otherwise
+    /// this replica may depose a leader that only they reach. Rule E19.
+    pub fn set_peer_timeout(&mut self, peer: ReplicaId, timeout: Duration) {
+        self.pacemaker.set_peer_timeout(peer, timeout);
+    }
+
+    /// Returns whether a peer is connected in both directions. Rule E1.
+    pub fn is_connected(&self, peer: ReplicaId, now: Time) -> bool {
+        self.pacemaker.is_connected(peer, now)
     }
 }

@@ -11,7 +11,7 @@
 
 use super::Replica;
 use crate::ballot::Ballot;
-use crate::ids::{ReplicaId, Slot, Time};
+use crate::ids::{Priority, ReplicaId, Slot, Time};
 use crate::message::{Connectivity, Transfer};
 use crate::output::{Recipients, TransferError};
 use crate::proposer::Proposer;
@@ -68,6 +68,12 @@ impl Replica {
         fit.into_iter().map(|(_, _, id)| id).collect()
     }
 
+    /// Returns the priority that a voter announces, if it is connected and reaches a quorum.
+    pub fn priority_of(&self, voter: ReplicaId) -> Option<Priority> {
+        let mut voters = self.pacemaker.transfer_candidates(self.now);
+        voters.find(|(_, id)| *id == voter).map(|(priority, _)| priority)
+    }
+
     /// Checks that `to` can take over. Rule E8.
     fn check_transfer_target(&self, to: ReplicaId) -> Result<(), TransferError> {
         if to == self.outbox.replica() {
@@ -110,7 +116,7 @@ impl Replica {
         };
         leadership.begin_transfer(to);
         self.counters.transfers_begun += 1;
-        self.pacemaker.arm_transfer(self.now);
+        self.pacemaker.arm_transfer(to, self.now);
     }
 
     /// Sends `Transfer` once no slot is in flight, or half of the transfer timeout has passed.

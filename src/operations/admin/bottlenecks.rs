@@ -29,8 +29,12 @@ pub(super) fn problems(published: &Published, applied: Slot) -> impl Iterator<It
 
 fn slow_network(slowness: &Slowness) -> Option<Problem> {
     let (round_trip, peer) = slowness.round_trip?;
-    let cause =
-        format!("a round trip to {peer} takes about {}, {}", time(round_trip), effect(slowness));
+    let effect = if slowness.link_timeout > slowness.election_timeout {
+        format!("so it is waited for up to {}", time(slowness.link_timeout))
+    } else {
+        effect(slowness)
+    };
+    let cause = format!("a round trip to {peer} takes about {}, {effect}", time(round_trip));
     let remedy = if slowness.is_timeout_fixed {
         "unset `election_timeout`, so that it follows the round trip, or raise it"
     } else {

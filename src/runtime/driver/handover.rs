@@ -1,8 +1,10 @@
-//! Moves leadership away from a replica that cannot do a leader's job (rules E13 and E14).
+//! Moves leadership away from a replica that cannot do a leader's job, or is far from its quorum
+//! (rules E13, E14 and E18).
 //!
 //! # Invariants
 //!
-//! - A fit replica sends nothing unless it is asked, and checks itself only when its timers run.
+//! - A fit replica sends nothing unless it is asked or distant, and checks itself only when its
+//!   timers run.
 //! - A successor is chosen from the reports that arrived since the last question.
 
 use core::cmp::Reverse;
@@ -14,6 +16,7 @@ use paxos_core::pacing::Backoff;
 use paxos_core::port::{DiskSpace, Lane};
 
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::distance::nearer_voters;
 use crate::runtime::driver::upgrade::FITNESS;
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::fitness::{Fitness, FitnessReport};
@@ -25,6 +28,7 @@ const PAUSE_DOUBLINGS_MAX: u32 = 6;
 const HOLD_DOUBLINGS_MAX: u32 = 16;
 /// The pause between questions starts at one election timeout, and doubles this many times.
 const QUESTION_DOUBLINGS_MAX: u32 = 4;
+const DISTANT: &str = "another voter's quorum is much nearer";
 
 /// A reason not to lead.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,6 +84,12 @@ pub(super) struct Handover {
     hold_down: Pause,
     attempts: Pause,
     questions: Pause,
+    /// The voters that would commit much faster, the fastest first.
+    nearer: Vec<ReplicaId>,
+    /// The pause between transfers to them. It lasts across leaderships.
+    moves: Pause,
+    /// The number of such transfers that this leadership has tried.
+    failed_moves: usize,
     /// Whether the replica led, and whether its disk was low, at the last check.
     observed: Observed,
     /// The committed slot at the last question.
@@ -113,7 +123,12 @@ impl Handover {
 
     /// A stuck follower asks too, to find out whether the others progress.
     fn needs_reports(&self) -> bool {
-        self.impairment.is_some_and(|cause| self.observed.leads || cause == Impairment::Stuck)
+        let should_yield = self.impairment.is_some() || !self.nearer.is_empty();
+        self.observed.leads && should_yield || self.impairment == Some(Impairment::Stuck)
+    }
+
+    pub(super) fn is_distant_follower(&self) -> bool {
+        !self.observed.leads && !self.nearer.is_empty()
     }
 
     /// Returns the peers that have reported an applied slot above `slot`.
@@ -191,8 +206,18 @@ impl Driver {
             link.note_low_disk(observed.is_disk_low);
         }
 
+        let nearer = self.find_nearer_voters();
         let handover = &mut self.handover;
-        if earlier.leads != observed.leads || handover.impairment != impairment {
+        let has_moved = handover.nearer.is_empty() != nearer.is_empty();
+        handover.nearer = nearer;
+        if observed.leads && !earlier.leads {
+            let pause = self.timing.configured().election_timeout * PAUSE_TIMEOUTS;
+            handover.moves.until = handover.moves.until.max(now.after(pause));
+            handover.failed_moves = 0;
+        }
+
+        let has_changed = earlier.leads != observed.leads || has_moved;
+        if has_changed || handover.impairment != impairment {
             handover.questions = Pause::default();
             handover.asked_at_slot = self.replica.committed();
             handover.required_slot = handover.asked_at_slot;
@@ -202,15 +227,47 @@ impl Driver {
 
         // A leader keeps its priority, or E11 would choose a successor without asking it.
         let avoids_leading = handover.fitness != Fitness::Fit && !self.leads;
-        if core::mem::replace(&mut handover.avoids_leading, avoids_leading) != avoids_leading {
+        if core::mem::replace(&mut handover.avoids_leading, avoids_leading) != avoids_leading
+            || has_changed
+        {
             self.update_priority();
         }
 
         if let Some(impairment) = impairment.filter(|_| self.leads) {
             self.hand_over(impairment, now);
+        } else if self.leads && self.handover.moves.until <= now {
+            self.move_nearer(now);
         }
         if self.handover.needs_reports() && self.handover.questions.until <= now {
             self.ask_for_reports(now);
+        }
+    }
+
+    fn find_nearer_voters(&self) -> Vec<ReplicaId> {
+        let Some(link) = self.host_link().filter(|_| !self.is_preferred()) else {
+            return Vec::new();
+        };
+
+        let membership = self.replica.membership();
+        let mut nearer = nearer_voters(&link.links(), membership, self.id, &self.handover.nearer);
+        nearer.retain(|id| self.replica.priority_of(*id) >= Some(self.unranked_priority()));
+        nearer
+    }
+
+    /// Rule E18. Attempts rotate through the nearer voters, because one may fail to take over.
+    fn move_nearer(&mut self, now: Time) {
+        let handover = &mut self.handover;
+        let mut candidates = handover.nearer.clone();
+        candidates.retain(|id| handover.confirmed_fitness(*id) == Some(Fitness::Fit));
+        let Some(first) = handover.failed_moves.checked_rem(candidates.len()) else { return };
+        candidates.rotate_left(first);
+
+        if let Some(to) = candidates.into_iter().find(|id| self.replica.transfer(*id, now).is_ok())
+        {
+            tracing::info!(replica = self.id.number(), %to, "transferring leadership: {DISTANT}");
+            let pause = self.timing.configured().election_timeout * PAUSE_TIMEOUTS;
+            handover.moves.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+            handover.failed_moves += 1;
         }
     }
 

@@ -13,6 +13,7 @@ mod audit;
 mod clock_watch;
 mod commit_delay;
 mod dispatch;
+mod distance;
 mod divergence;
 mod early_apply;
 mod handover;

@@ -100,6 +100,10 @@ fn balanced_priority(
         digits /= count;
         rank -= 1;
     }
+    with_rank(base, rank)
+}
+
+fn with_rank(base: Priority, rank: u8) -> Priority {
     Priority::new(base.number().min(RANKS - 1) * RANKS + rank)
 }
 
@@ -179,10 +183,8 @@ impl Driver {
         let host =
             hosted.link.look(peers, slowdown.is_busy, |peer, reach| reaches.push((peer, reach)));
 
-        let round_trips = reaches.iter().map(|(peer, reach)| (reach.round_trip, *peer));
-        let counted =
-            round_trips.filter(|(time, peer)| self.timing.counts(*time, *peer, &self.replica));
-        self.timing.farthest = counted.max();
+        self.timing.measured.clear();
+        self.timing.measured.extend(reaches.iter().map(|(peer, reach)| (reach.round_trip, *peer)));
 
         for (peer, reach) in reaches {
             if find_agreement(agreements, peer).is_none() {
@@ -229,16 +231,32 @@ impl Driver {
     }
 
     fn priority(&self) -> Priority {
-        let base = self.config.priority;
         match &self.hosted {
             _ if self.handover.is_draining || self.handover.avoids_leading => Priority::new(0),
-            Some(hosted) if hosted.balances_leaders => {
+            Some(hosted) if hosted.balances_leaders && !self.handover.is_distant_follower() => {
+                let base = self.config.priority;
                 let membership = self.replica.membership();
                 balanced_priority(base, self.group, self.id, membership, hosted.preferred_host)
             }
+            Some(_) | None => self.unranked_priority(),
+        }
+    }
+
+    /// Returns the least that a fit voter announces if its configured priority is this replica's.
+    pub(super) fn unranked_priority(&self) -> Priority {
+        let base = self.config.priority;
+        match &self.hosted {
+            Some(hosted) if hosted.balances_leaders => with_rank(base, 1),
             Some(_) => Priority::new(base.number().saturating_add(1)),
             None => base,
         }
+    }
+
+    /// Returns whether the program wants this replica to lead.
+    pub(super) fn is_preferred(&self) -> bool {
+        let balanced = self.hosted.as_ref().filter(|hosted| hosted.balances_leaders);
+        let preferred = balanced.and_then(|hosted| hosted.preferred_host);
+        preferred.is_some_and(|host| host == host_in(self.replica.membership(), self.id))
     }
 
     /// Returns whether the group's proposals in flight have used up its share of the host's memory.

@@ -1,6 +1,7 @@
 //! Measures round trips, votes and transfers, and keeps the driver's timeouts stretched to fit.
 //!
-//! The driver's `config` and `options` hold the timeouts in effect. See rule E15 in protocol.md.
+//! Elections and requests follow the nearest quorum. The driver's `config` follows the farthest voter,
+//! because copies and comparisons involve every replica. See rules E15 and E19 in protocol.md.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use paxos_core::replica::Replica;
 use paxos_core::value::Value;
 
 use crate::base::delay::Delay;
+use crate::base::links::quorum_time;
 use crate::runtime::driver::Driver;
 use crate::runtime::status::Slowness;
 use crate::runtime::wire::in_transit::LARGE_BYTES;
@@ -29,12 +31,17 @@ struct Probe {
 #[derive(Debug)]
 pub(super) struct Timing {
     timeouts: Timeouts,
+    /// With the round trip that a request needs: to the nearest quorum, or to the leader.
     delays: Delays,
+    /// The replica's.
+    election_timeout: Duration,
     sent: SendTimes,
     /// A hosted group has none, because its host measures them.
     round_trips: BTreeMap<ReplicaId, RoundTrip>,
+    /// The round trip to each peer.
+    pub(super) measured: Vec<(Duration, ReplicaId)>,
     /// The longest round trip that [counts](Timing::counts), and its peer.
-    pub(super) farthest: Option<(Duration, ReplicaId)>,
+    farthest: Option<(Duration, ReplicaId)>,
     /// A proposal that no peer has voted for yet.
     proposal: Option<Probe>,
     /// The time to the first vote for the last such proposal of this leadership.
@@ -51,8 +58,10 @@ impl Timing {
         Self {
             timeouts: Timeouts::new(config, options, Fixed::default()),
             delays: Delays::default(),
+            election_timeout: config.election_timeout,
             sent: SendTimes::default(),
             round_trips: BTreeMap::new(),
+            measured: Vec::new(),
             farthest: None,
             proposal: None,
             vote: None,
@@ -62,12 +71,21 @@ impl Timing {
         }
     }
 
-    /// Returns whether the round trip to a peer stretches the timeouts. Elections between voters do
-    /// not wait for an observer, so its own counts only if the observer would seem disconnected.
-    pub(super) fn counts(&self, round_trip: Duration, peer: ReplicaId, replica: &Replica) -> bool {
+    fn round_trip_to(&self, peer: ReplicaId) -> Duration {
+        let measured = self.measured.iter().find(|(_, id)| *id == peer);
+        measured.map(|(time, _)| *time).unwrap_or_default()
+    }
+
+    /// Returns whether a peer can be the farthest. An observer counts only if its link needs a longer
+    /// timeout than is configured.
+    fn counts(&self, round_trip: Duration, peer: ReplicaId, replica: &Replica) -> bool {
         let Config { heartbeat_interval, election_timeout, .. } = self.timeouts.configured;
         replica.membership().voter_index(peer).is_some()
             || round_trip.saturating_add(heartbeat_interval * 3 / 2) >= election_timeout
+    }
+
+    pub(super) fn configured(&self) -> &Config {
+        &self.timeouts.configured
     }
 
     /// Starts timing a proposal, unless an earlier one still awaits a vote.
@@ -120,14 +138,16 @@ impl Timing {
 
     /// Returns the delays that call for a longer election timeout than is configured.
     pub(super) fn slowness(&self) -> Slowness {
-        let Delays { round_trip, write, .. } = self.delays;
+        let write = self.delays.write;
+        let round_trip = self.farthest.map(|(time, _)| time).unwrap_or_default();
         let is_slow = |delays| self.timeouts.stretch(&delays) > 1;
         let is_far = is_slow(Delays { round_trip, ..Delays::default() });
 
         Slowness {
             round_trip: self.farthest.filter(|_| is_far),
             write: is_slow(Delays { write, ..Delays::default() }).then_some(write),
-            election_timeout: self.timeouts.config(&self.delays).election_timeout,
+            election_timeout: self.election_timeout,
+            link_timeout: self.timeouts.election_timeout(&Delays { round_trip, ..self.delays }),
             is_timeout_fixed: self.timeouts.fixed.election_timeout,
         }
     }
@@ -151,9 +171,8 @@ impl Driver {
         }
 
         let measured = timing.round_trips.iter().map(|(peer, time)| (time.get(now), *peer));
-        let farthest =
-            measured.filter(|(time, peer)| timing.counts(*time, *peer, &self.replica)).max();
-        timing.farthest = farthest;
+        timing.measured.clear();
+        timing.measured.extend(measured);
     }
 
     /// Completes the measurement that a peer's message answers, if there is one.
@@ -175,27 +194,54 @@ impl Driver {
     /// Fits the timeouts to the measurements. Call it before the replica's timers run.
     pub(super) fn stretch_timeouts(&mut self, now: Time) {
         let write = self.shared.meters.write_time.get();
-        let delays = Delays {
-            round_trip: self.timing.farthest.map(|(time, _)| time).unwrap_or_default(),
-            write,
-            vote: self.leads.then(|| self.vote_time(write, now)),
-            transfer: self.timing.transfer.get(now),
-        };
-        self.timing.delays = delays;
+        let vote = self.leads.then(|| self.vote_time(write, now));
+        let transfer = self.timing.transfer.get(now);
+        let with = |round_trip| Delays { round_trip, write, vote, transfer };
 
-        let config = self.timing.timeouts.config(&delays);
-        if config != self.config && self.replica.set_timeouts(&config).is_ok() {
-            self.failover.set_grace(config.election_timeout);
-            self.queue.set_open_timeout(config.election_timeout);
-            self.snapshots.set_patience(config.election_timeout);
-            self.config = config;
+        let timing = &self.timing;
+        for &(round_trip, peer) in &timing.measured {
+            self.replica
+                .set_peer_timeout(peer, timing.timeouts.election_timeout(&with(round_trip)));
         }
+        let measured = timing.measured.iter().copied();
+        let farthest = measured.filter(|(time, id)| timing.counts(*time, *id, &self.replica)).max();
+        let to_all = farthest.map(|(time, _)| time).unwrap_or_default();
+        let to_quorum = self.round_trip_to_quorum(now).unwrap_or(to_all);
+        let to_leader = self.leader.map(|ballot| timing.round_trip_to(ballot.leader()));
+        let delays = with(to_quorum.max(to_leader.unwrap_or_default()));
+
+        let for_all = timing.timeouts.config(&with(to_all));
+        let for_quorum = timing.timeouts.config(&with(to_quorum));
+        let for_request = timing.timeouts.election_timeout(&delays);
+        let config = Config { fetch_timeout: for_all.fetch_timeout, ..for_quorum };
+        if self.replica.set_timeouts(&config).is_ok() {
+            self.timing.election_timeout = config.election_timeout;
+            self.failover.set_grace(for_request);
+            self.queue.set_open_timeout(for_request);
+            if for_all != self.config {
+                self.snapshots.set_patience(for_all.election_timeout);
+                self.config = for_all;
+            }
+        }
+        self.timing.farthest = farthest;
+        self.timing.delays = delays;
 
         self.options.request_timeout = self.timing.timeouts.request_timeout(&delays);
         self.shared.set_request_timeout(self.options.request_timeout);
         // A stretched timeout would allow a longer queue, which lengthens the round trip in turn.
         let configured = self.timing.timeouts.request_timeout(&Delays::default());
         self.queue.drain.set_timeout(configured, self.timing.latency());
+    }
+
+    /// Returns the round trip to the nearest connected voters that can elect a leader and commit.
+    fn round_trip_to_quorum(&self, now: Time) -> Option<Duration> {
+        let membership = self.replica.membership();
+        let quorums = membership.quorums();
+        let is_quorum = |set| quorums.is_prepare_quorum(set) && quorums.is_accept_quorum(set);
+        quorum_time(membership, is_quorum, |id| {
+            let answers = id == self.id || self.replica.is_connected(id, now);
+            answers.then(|| self.timing.round_trip_to(id))
+        })
     }
 
     /// Returns the time that the fastest other voter needs for a vote, as far as this leader knows.

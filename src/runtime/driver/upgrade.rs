@@ -18,7 +18,7 @@ use crate::base::audit::Subject;
 use crate::base::migration_step::Build;
 use crate::runtime::driver::Driver;
 use crate::runtime::wire::frame::HostFrame;
-use crate::runtime::wire::switch_frame::{MULTI_GROUP, STRETCHES};
+use crate::runtime::wire::switch_frame::{LINKS, MULTI_GROUP, STRETCHES};
 
 /// State digests are compared.
 pub(crate) const DIGESTS: u64 = 1;
@@ -183,7 +183,8 @@ impl Driver {
 
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
-        let features = FEATURES | if self.shares_transport() { MULTI_GROUP | STRETCHES } else { 0 };
+        let of_hosts = MULTI_GROUP | STRETCHES | LINKS;
+        let features = FEATURES | if self.shares_transport() { of_hosts } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let features = features
             | match self.audit_subject() {

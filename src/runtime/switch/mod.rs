@@ -19,6 +19,7 @@
 mod calls;
 mod duplicates;
 mod lanes;
+mod links;
 mod pacer;
 mod port;
 mod route;
@@ -45,6 +46,7 @@ use tokio::sync::oneshot;
 use self::state::State;
 use crate::base::clock::Clock;
 use crate::base::delay::SharedDelay;
+use crate::base::links::Links;
 use crate::runtime::wire::liveness::Liveness;
 
 /// The transport is not polled while this many received bytes wait for their groups.
@@ -215,6 +217,10 @@ impl Switch {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.lock().is_draining
+    }
+
+    pub(crate) fn links(&self) -> Arc<Links> {
+        Arc::clone(&self.lock().links)
     }
 
     pub(crate) fn counts(&self) -> GroupCounts {

@@ -8,6 +8,7 @@ use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
+use crate::base::links::Links;
 use crate::runtime::switch::Switch;
 use crate::runtime::wire::envelope::Envelope;
 use crate::runtime::wire::link_load::LinkLoad;
@@ -213,6 +214,10 @@ impl GroupLink {
     pub(crate) fn take_drain_notice(&self) -> Option<bool> {
         let has_notice = self.has_notice() && self.notice.swap(false, Ordering::AcqRel);
         has_notice.then(|| self.switch.is_draining())
+    }
+
+    pub(crate) fn links(&self) -> Arc<Links> {
+        self.switch.links()
     }
 
     /// Returns the measurements that all groups share for the link to a host.

@@ -12,6 +12,7 @@ use paxos_core::port::{Channel, Format, Frame, Released, Transport, TransportEve
 
 use crate::base::clock::{Alarm, Clock};
 use crate::base::delay::SharedDelay;
+use crate::base::links::Links;
 use crate::runtime::switch::calls::Calls;
 use crate::runtime::switch::lanes::Lanes;
 use crate::runtime::switch::pacer::Pacer;
@@ -23,7 +24,7 @@ use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::liveness::Liveness;
 use crate::runtime::wire::stretch::Stretch;
 use crate::runtime::wire::switch_frame::{
-    HostHeartbeat, Stopped, SwitchFrame, announced_host, announces_stretches, group_of,
+    HostHeartbeat, LINKS, STRETCHES, Stopped, SwitchFrame, announced_host, announces, group_of,
 };
 use crate::types::options::timeouts::Delays;
 
@@ -66,6 +67,8 @@ pub(super) struct State {
     pub(super) hosts_epoch: Epoch,
     /// The addresses to dial before those in `hosts`.
     pub(super) learned: BTreeMap<ReplicaId, String>,
+    /// As of the last heartbeat.
+    pub(super) links: Arc<Links>,
     pub(super) pacer: Pacer,
     pub(super) calls: Calls,
     /// The number of quiescent routes.
@@ -113,6 +116,7 @@ impl State {
             newcomers: Vec::new(),
             hosts_epoch: Epoch::FIRST,
             learned: BTreeMap::new(),
+            links: Arc::default(),
             pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
             calls: Calls::new(),
             quiescent: 0,
@@ -233,7 +237,8 @@ impl State {
             if let Some(origin) = announced_host(&bytes)
                 && let Some(liveness) = self.liveness_of(from, origin)
             {
-                liveness.knows_stretch = announces_stretches(&bytes);
+                liveness.knows_stretch = announces(&bytes, STRETCHES);
+                liveness.knows_links = announces(&bytes, LINKS);
             }
 
             match SwitchFrame::decode(&bytes) {
@@ -336,6 +341,7 @@ impl State {
             self.pacer.adapt(peers.map(Liveness::take_congestion).max() == Some(true));
         }
 
+        let own_links = is_beat.then(|| self.update_links(now));
         let mut due = self.next_heartbeat;
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
             let peer = self.peers.get_mut(&id).filter(|peer| peer.link.is_some());
@@ -345,8 +351,12 @@ impl State {
                 }
                 liveness.expire(now);
                 due = due.min(liveness.expiry().unwrap_or(due));
-                if is_beat {
-                    let heartbeat = SwitchFrame::Heartbeat(liveness.next_heartbeat(now));
+                if let Some(links) = &own_links {
+                    let list = liveness.list(links, now);
+                    let heartbeat = SwitchFrame::Heartbeat(HostHeartbeat {
+                        list,
+                        ..liveness.next_heartbeat(now)
+                    });
                     if liveness.knows_stretch && self.stretch.factor() > 1 {
                         let stretch = SwitchFrame::Stretch(self.stretch.factor());
                         self.send_own(id, &stretch);

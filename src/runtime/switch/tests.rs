@@ -98,7 +98,8 @@ async fn frame_or_stop_notice_of_an_earlier_replica_does_not_count_for_a_later_o
 
     for (returned, expected) in [(None, None), (Some(RETURNED), Some(INCARNATION))] {
         let stopped = vec![Stopped { group: GROUP, returned }];
-        let heartbeat = HostHeartbeat { sequence: 1, echo: (INCARNATION, 0), nonce: 1, stopped };
+        let heartbeat =
+            HostHeartbeat { sequence: 1, echo: (INCARNATION, 0), nonce: 1, stopped, list: None };
         let frame = SwitchFrame::Heartbeat(heartbeat).encode(GroupId::default(), INCARNATION);
         assert_eq!(earlier.send(ONE, frame), Sent::Queued);
 

@@ -9,11 +9,14 @@
 //! - The peer learns of every group that stops during an epoch, or the epoch ends.
 
 use core::time::Duration;
+use std::sync::Arc;
 
 use paxos_core::ids::{Incarnation, Time};
 
+use crate::base::links::{Link, LinkTime};
 use crate::runtime::wire::round_trip::{RoundTrip, SendTimes};
-use crate::runtime::wire::switch_frame::{HostHeartbeat, Stopped};
+use crate::runtime::wire::settled::Settled;
+use crate::runtime::wire::switch_frame::{HostHeartbeat, LinkList, Stopped};
 use crate::types::options::timeouts::{Delays, STRETCH_MAX};
 
 /// With more unacknowledged notices of stopped groups than this, ending the epoch is cheaper.
@@ -25,6 +28,7 @@ const MEASURING_HEARTBEATS: u64 = 30;
 
 /// The heartbeat state for one incarnation of a peer host.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Liveness {
     own: Incarnation,
     peer: Incarnation,
@@ -51,6 +55,13 @@ pub(crate) struct Liveness {
     pub(crate) knows_stretch: bool,
     /// The stretch that the peer last announced, and the sequence number of its newest heartbeat then.
     stretch: (u32, u64),
+    /// Whether the peer understands lists of links.
+    pub(crate) knows_links: bool,
+    /// The links in its newest heartbeat.
+    pub(crate) links: Option<Arc<[Link]>>,
+    /// The exact round trip of that heartbeat's echo, until it is recorded.
+    sample: Option<Duration>,
+    settled: Settled,
 }
 
 impl Liveness {
@@ -72,6 +83,10 @@ impl Liveness {
             stopped: Vec::new(),
             knows_stretch: false,
             stretch: (0, 0),
+            knows_links: false,
+            links: None,
+            sample: None,
+            settled: Settled::default(),
         }
     }
 
@@ -123,6 +138,20 @@ impl Liveness {
         self.timeout = self.election_timeout * delays.stretch(self.election_timeout, interval);
     }
 
+    /// Updates and returns the settled round trip. Call it once per heartbeat interval.
+    pub(crate) fn settle(&mut self, traffic_bytes: u64, now: Time) -> Option<LinkTime> {
+        if let Some(sample) = self.sample.take() {
+            self.settled.record(sample, traffic_bytes, now);
+        }
+        self.settled.get()
+    }
+
+    /// Returns the list of this host's `links` for the next heartbeat, if the peer understands it.
+    pub(crate) fn list(&self, links: &Arc<[Link]>, now: Time) -> Option<LinkList> {
+        let held = now.since(self.received.2);
+        self.knows_links.then(|| LinkList { held, links: Arc::clone(links) })
+    }
+
     /// Ends the epoch.
     pub(crate) fn end(&mut self) {
         // A full-period generator, so a nonce is never repeated.
@@ -162,7 +191,7 @@ impl Liveness {
         let sequence = self.sequence;
         let echo = (self.peer, self.received.0);
         let nonce = self.nonce;
-        HostHeartbeat { sequence, echo, nonce, stopped }
+        HostHeartbeat { sequence, echo, nonce, stopped, list: None }
     }
 
     /// Records a heartbeat of the peer, unless a newer one has arrived or it was meant for an
@@ -177,6 +206,11 @@ impl Liveness {
         self.received = (heartbeat.sequence, heartbeat.nonce, now);
         self.round_trip.on_echo(echoed, &self.sent, now);
         let sent = self.sent.of(echoed);
+        if let Some(list) = &heartbeat.list {
+            self.knows_links = true;
+            self.links = Some(Arc::clone(&list.links));
+            self.sample = sent.map(|at| now.since(at).saturating_sub(list.held));
+        }
         if echoed > self.echoed {
             self.echoed = echoed;
             self.is_congested |= sent.is_none_or(|at| now.since(at) > self.timeout / 2);

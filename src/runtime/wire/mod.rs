@@ -14,5 +14,6 @@ pub(crate) mod quiescence;
 pub(crate) mod replay;
 pub(crate) mod round_trip;
 pub(crate) mod router;
+pub(crate) mod settled;
 pub(crate) mod stretch;
 pub(crate) mod switch_frame;

@@ -3,10 +3,14 @@
 //! They use the header of [`super::frame`], and are specified in docs/formats/host.md. Decoding
 //! never panics and never allocates by a claimed length.
 
+use core::time::Duration;
+use std::sync::Arc;
+
 use bytes::{Buf, BufMut, BytesMut};
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane};
 
+use crate::base::links::{Link, LinkTime};
 use crate::runtime::wire::frame::VERSION;
 use crate::runtime::wire::stretch::STRETCH_MAX;
 
@@ -14,6 +18,8 @@ use crate::runtime::wire::stretch::STRETCH_MAX;
 pub(crate) const MULTI_GROUP: u64 = 1 << 8;
 /// The feature bit of a host that understands [`SwitchFrame::Stretch`].
 pub(crate) const STRETCHES: u64 = 1 << 12;
+/// The feature bit of a host that understands a [`LinkList`].
+pub(crate) const LINKS: u64 = 1 << 28;
 
 const ANNOUNCE: u8 = 8;
 const OFFER: u8 = 32;
@@ -22,6 +28,10 @@ const HEARTBEAT: u8 = 34;
 const STRETCH: u8 = 48;
 /// A heartbeat whose stop notices name replicas.
 const HEARTBEAT_WITH_IDS: u8 = 57;
+/// One that also lists its sender's links.
+const HEARTBEAT_WITH_LINKS: u8 = 58;
+/// Stands for the round trip of a link that has not settled.
+const UNSETTLED: u32 = u32::MAX;
 
 /// A frame between two hosts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -60,12 +70,56 @@ pub(crate) struct HostHeartbeat {
     pub(crate) nonce: u64,
     /// The replicas that have stopped on the sender.
     pub(crate) stopped: Vec<Stopped>,
+    pub(crate) list: Option<LinkList>,
 }
 
 impl HostHeartbeat {
     fn kind(&self) -> u8 {
+        if self.list.is_some() {
+            return HEARTBEAT_WITH_LINKS;
+        }
         let has_ids = self.stopped.iter().any(|notice| notice.returned.is_some());
         if has_ids { HEARTBEAT_WITH_IDS } else { HEARTBEAT }
+    }
+}
+
+/// A host's working links. Rule E17.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct LinkList {
+    /// The time since the echoed heartbeat arrived, which is not part of the round trip.
+    pub(crate) held: Duration,
+    pub(crate) links: Arc<[Link]>,
+}
+
+impl LinkList {
+    fn put(&self, out: &mut BytesMut) {
+        let micros = |time: Duration| time.as_micros().min((UNSETTLED - 1).into()) as u32;
+        out.put_u32_le(micros(self.held));
+        out.put_u16_le(self.links.len() as u16);
+        for link in &*self.links {
+            out.put_u16_le(link.to.number());
+            out.put_u32_le(link.round_trip.map_or(UNSETTLED, |time| micros(time.settled)));
+            if let Some(time) = link.round_trip {
+                out.put_u32_le(micros(time.recent));
+            }
+        }
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let time = |micros| (micros != UNSETTLED).then(|| Duration::from_micros(u64::from(micros)));
+        let held = time(rest.try_get_u32_le().ok()?)?;
+        let mut links = Vec::new();
+        for _ in 0..rest.try_get_u16_le().ok()? {
+            let to = ReplicaId::new(rest.try_get_u16_le().ok()?);
+            let round_trip = match time(rest.try_get_u32_le().ok()?) {
+                Some(settled) => {
+                    Some(LinkTime { settled, recent: time(rest.try_get_u32_le().ok()?)? })
+                }
+                None => None,
+            };
+            links.push(Link { to, round_trip });
+        }
+        Some(Self { held, links: links.into() })
     }
 }
 
@@ -86,7 +140,7 @@ impl SwitchFrame {
             Self::Heartbeat(heartbeat) => (heartbeat.kind(), heartbeat.sequence),
             Self::Stretch(factor) => (STRETCH, u64::from(*factor)),
         };
-        let mut bytes = BytesMut::with_capacity(56);
+        let mut bytes = BytesMut::with_capacity(96);
         bytes.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
 
         for word in [group.number(), origin.bits(), sequence] {
@@ -101,13 +155,16 @@ impl SwitchFrame {
             }
             Self::Absent { epoch, .. } => bytes.put_u64_le(*epoch),
             Self::Stretch(_) => {}
-            Self::Heartbeat(HostHeartbeat { echo, nonce, stopped, .. }) => {
+            Self::Heartbeat(HostHeartbeat { echo, nonce, stopped, list, .. }) => {
                 for word in [echo.0.bits(), echo.1, *nonce] {
                     bytes.put_u64_le(word);
                 }
+                if let Some(list) = list {
+                    list.put(&mut bytes);
+                }
                 for notice in stopped {
                     bytes.put_u64_le(notice.group.number());
-                    if kind == HEARTBEAT_WITH_IDS {
+                    if kind != HEARTBEAT {
                         bytes.put_u16_le(notice.returned.map_or(0, ReplicaId::number));
                     }
                 }
@@ -129,9 +186,11 @@ impl SwitchFrame {
                 Self::Offer(Offer { epoch, sequence, accepted, wants_reply: rest[0] == 1 })
             }
             (ABSENT, 8) => Self::Absent { epoch: rest.get_u64_le(), sequence },
-            (HEARTBEAT | HEARTBEAT_WITH_IDS, 24..) => {
+            (HEARTBEAT | HEARTBEAT_WITH_IDS | HEARTBEAT_WITH_LINKS, 24..) => {
                 let echo = (Incarnation::from_bits(rest.get_u64_le()), rest.get_u64_le());
                 let nonce = rest.get_u64_le();
+                let has_list = kind == HEARTBEAT_WITH_LINKS;
+                let list = if has_list { Some(LinkList::take(&mut rest)?) } else { None };
                 let mut stopped = Vec::new();
                 while !rest.is_empty() {
                     let group = GroupId::new(rest.try_get_u64_le().ok()?);
@@ -139,7 +198,7 @@ impl SwitchFrame {
                     stopped
                         .push(Stopped { group, returned: (id != 0).then(|| ReplicaId::new(id)) });
                 }
-                let heartbeat = HostHeartbeat { sequence, echo, nonce, stopped };
+                let heartbeat = HostHeartbeat { sequence, echo, nonce, stopped, list };
                 (heartbeat.kind() == kind).then_some(Self::Heartbeat(heartbeat))?
             }
             (STRETCH, 0) if sequence <= STRETCH_MAX.into() => Self::Stretch(sequence as u32),
@@ -163,10 +222,9 @@ pub(crate) fn announced_host(bytes: &[u8]) -> Option<Incarnation> {
     (kind == ANNOUNCE && features & MULTI_GROUP != 0).then_some(origin)
 }
 
-/// Returns whether a frame of the host channel announces [`STRETCHES`].
-pub(crate) fn announces_stretches(bytes: &[u8]) -> bool {
-    header(bytes)
-        .is_some_and(|(kind, _, features, _)| kind == ANNOUNCE && features & STRETCHES != 0)
+/// Returns whether a frame of the host channel announces a feature.
+pub(crate) fn announces(bytes: &[u8], feature: u64) -> bool {
+    header(bytes).is_some_and(|(kind, _, features, _)| kind == ANNOUNCE && features & feature != 0)
 }
 
 /// Returns the group of a frame, which every channel has at a fixed offset.

@@ -23,7 +23,7 @@ const WRITES_PER_STALL: u32 = 4;
 /// What a node has measured recently.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Delays {
-    /// The longest round trip to a peer.
+    /// The round trip to the peer or the quorum that is waited for.
     pub(crate) round_trip: Duration,
     /// One write to the node's own log.
     pub(crate) write: Duration,
@@ -107,6 +107,11 @@ impl Timeouts {
         delays.stretch(self.configured.election_timeout, self.configured.heartbeat_interval)
     }
 
+    pub(crate) fn election_timeout(&self, delays: &Delays) -> Duration {
+        let stretch = if self.fixed.election_timeout { 1 } else { self.stretch(delays) };
+        self.configured.election_timeout.saturating_mul(stretch)
+    }
+
     /// Returns the protocol's settings under these delays.
     pub(crate) fn config(&self, delays: &Delays) -> Config {
         let Self { configured, fixed, .. } = self;
@@ -118,7 +123,7 @@ impl Timeouts {
         let exchange = delays.round_trip + delays.write;
 
         Config {
-            election_timeout: stretched(configured.election_timeout, fixed.election_timeout),
+            election_timeout: self.election_timeout(delays),
             election_jitter: stretched(
                 configured.election_jitter,
                 fixed.election_jitter || fixed.election_timeout,

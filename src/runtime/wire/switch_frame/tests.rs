@@ -11,12 +11,18 @@ const GROUP: GroupId = GroupId::new(0x0102_0304_0506_0708);
 fn frames_round_trip_and_truncated_ones_are_rejected() {
     let origin = Incarnation::from_bits(77);
     let offer = Offer { epoch: 1, sequence: 2, accepted: 3, wants_reply: true };
-    let heartbeat = HostHeartbeat { sequence: 4, echo: (origin, 5), nonce: 6, stopped: vec![] };
+    let heartbeat =
+        HostHeartbeat { sequence: 4, echo: (origin, 5), nonce: 6, stopped: vec![], list: None };
     let first = Stopped { group: GROUP, returned: None };
     let later = Stopped { returned: Some(ReplicaId::new(40_000)), ..first };
     let with_ids = HostHeartbeat { stopped: vec![first, later], ..heartbeat.clone() };
     let stopping = HostHeartbeat { stopped: vec![first], ..heartbeat.clone() };
+    let held = Duration::from_micros(1234);
+    let time = LinkTime { settled: held * 2, recent: held * 3 };
+    let links = [None, Some(time)].map(|round_trip| Link { to: ReplicaId::new(3), round_trip });
+    let list = Some(LinkList { held, links: links.into() });
     for frame in [
+        SwitchFrame::Heartbeat(HostHeartbeat { list, ..with_ids.clone() }),
         SwitchFrame::Offer(offer),
         SwitchFrame::Absent { epoch: 8, sequence: 9 },
         SwitchFrame::Stretch(12),

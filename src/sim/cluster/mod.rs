@@ -18,6 +18,7 @@ mod run;
 mod site;
 mod steps;
 mod surroundings;
+mod uneven_links;
 pub(crate) mod world;
 
 use core::fmt;
@@ -45,8 +46,8 @@ pub struct Options {
     pub steps: Option<Vec<usize>>,
     /// Whether some seeds keep an [`App`]'s state in a [`crate::StateDir`]. Default false.
     pub has_state_on_disk: bool,
-    /// Whether some seeds have round trips of up to 400 ms, links of 10 Mbit/s, or fsyncs of 1 s.
-    /// Default true.
+    /// Whether some seeds have round trips of up to 400 ms, links of 10 Mbit/s, or fsyncs of 1 s,
+    /// and some end with single slow nodes and links, for [`Check::Speed`]. Default true.
     pub has_slow_spells: bool,
     /// The level from which the nodes' logs are printed to standard error. Default none.
     pub log: Option<tracing::Level>,

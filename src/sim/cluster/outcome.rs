@@ -28,6 +28,8 @@ pub enum Check {
     Repeatable,
     /// No process panics or spins.
     NoPanic,
+    /// Slow nodes and links delay commits and failovers only if the nearest quorum needs them.
+    Speed,
 }
 
 impl Check {
@@ -155,7 +157,7 @@ impl Outcome {
                 Invariant::Answers
             }
             Check::LastCopy => Invariant::ChosenStable,
-            Check::Remedies | Check::Backups => Invariant::Progress,
+            Check::Remedies | Check::Backups | Check::Speed => Invariant::Progress,
             Check::NoPanic => Invariant::NoPanic,
         };
         let thread = std::thread::current();

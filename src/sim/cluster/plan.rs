@@ -296,6 +296,7 @@ pub(crate) enum Naming {
 
 /// The cluster that a seed founds.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent draws")]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
     /// The further nodes, which `peers` does not list.
@@ -314,6 +315,8 @@ pub(crate) struct Setup {
     pub(crate) is_hasty: bool,
     /// Whether distances, link rates and disk speeds vary beyond those of a fast local network.
     pub(crate) has_slow_spells: bool,
+    /// Whether the run ends with single slow nodes and links, and checks the speed.
+    pub(crate) has_uneven_links: bool,
 }
 
 impl Setup {
@@ -356,6 +359,7 @@ impl Setup {
             backups_kept: rng.chance(250).then_some(rng.between(1, 3) as usize),
             is_hasty: rng.chance(100),
             has_slow_spells: false,
+            has_uneven_links: false,
         }
     }
 
@@ -488,6 +492,9 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
     draw_variants(rng.fork(), &mut setup, &mut steps, options);
     setup.has_slow_spells = options.has_slow_spells && rng.chance(250);
+    // Only five voters have a quorum without both the leader and a slow node.
+    setup.has_uneven_links =
+        options.has_slow_spells && rng.chance(if setup.nodes == 5 { 600 } else { 200 });
     if has_tables {
         setup.layout.size = StateSize::Small;
     } else {

@@ -13,7 +13,7 @@ use super::outcome::{Check, Outcome};
 use super::plan::{self, Action, Step};
 use super::site::Site;
 use super::world::{World, WorldOptions};
-use super::{Options, clients, monitor, steps, surroundings};
+use super::{Options, clients, monitor, steps, surroundings, uneven_links};
 use crate::sim::Rng;
 
 /// The same as for the threads on which a real node encodes its state.
@@ -128,4 +128,7 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
 
     surroundings::change(site, &mut speeds_rng);
     surroundings::check_serves(site, &mut speeds_rng).await;
+    if site.setup.has_uneven_links {
+        site.check(uneven_links::run(site, &mut speeds_rng).await);
+    }
 }

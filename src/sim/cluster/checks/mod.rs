@@ -5,4 +5,5 @@ pub(super) mod history;
 pub(super) mod lineage;
 pub(super) mod quorums;
 pub(crate) mod recorder;
+pub(super) mod speed;
 pub(super) mod timers;

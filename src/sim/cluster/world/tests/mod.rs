@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod distances;
+mod fixtures;
 mod network;
 mod nodes;
 mod processes;

@@ -1,147 +1,19 @@
 //! Three nodes with default settings, on slow networks and slow disks. `LOG=info` prints their logs.
 
-use core::time::Duration;
-
 use futures::future::join_all;
-use paxos_core::ballot::Ballot;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::SECOND;
+use super::fixtures::{Cluster, FAST, Member, Texts, slow_disk, start_hosts};
 use super::nodes::{add_machines, settings};
 use crate::operations::admin::{Answer, ClusterState, Request};
 use crate::service::RemoteAdmin;
-use crate::sim::cluster::world::{FrozenClock, Machine, Process, Speeds, World, WorldOptions};
-use crate::{
-    App, AppNode, ClientError, Context, GroupId, Kinds, Leadership, Problem, Rejection, Settings,
-};
+use crate::sim::cluster::world::{FrozenClock, Speeds, World};
+use crate::{ClientError, GroupId, Rejection};
 
-const FAST: Speeds = Speeds { distance_millis: 0, megabits_per_second: None, write_millis: 0 };
 /// A round trip of 400 ms.
 const DISTANT: Speeds = Speeds { distance_millis: 100, ..FAST };
 const NARROW: Speeds = Speeds { megabits_per_second: Some(10), ..FAST };
-
-const fn slow_disk(write_millis: u64) -> Speeds {
-    Speeds { write_millis, ..FAST }
-}
-
-/// The texts that were added since the last empty one.
-#[derive(Default, Deserialize, Serialize)]
-struct Texts(Vec<String>);
-
-impl App for Texts {
-    type Command = String;
-    type Reply = ();
-
-    fn apply(&mut self, _: &Context, text: String) {
-        if text.is_empty() { self.0 = Vec::new() } else { self.0.push(text) }
-    }
-}
-
-struct Member {
-    process: Process,
-    node: AppNode<Texts>,
-}
-
-impl Member {
-    async fn start(machine: &Machine, settings: Settings) -> Self {
-        let process = machine.start("node");
-        let node = process.spawn(async {
-            let node = crate::open(settings, Texts::default()).await.unwrap();
-            node.serve_clients();
-            node
-        });
-        Self { node: node.await.unwrap(), process }
-    }
-
-    async fn ready(&self) {
-        self.process.scope(self.node.ready()).await.unwrap().unwrap();
-    }
-
-    async fn add(&self, bytes: usize) -> Result<(), ClientError> {
-        self.process.scope(self.node.execute("x".repeat(bytes))).await.unwrap()
-    }
-
-    async fn count(&self) -> Result<usize, ClientError> {
-        self.process.scope(self.node.read(|texts| texts.0.len())).await.unwrap()
-    }
-
-    fn problem(&self, name: &str) -> Option<Problem> {
-        let report = self.process.enter(|| self.node.probes().report());
-        report.problems.into_iter().find(|problem| problem.name == name)
-    }
-
-    fn ballot_as_leader(&self) -> Option<Ballot> {
-        let leadership = *self.node.node()?.leadership().borrow();
-        if let Leadership::Leads(ballot) = leadership { Some(ballot) } else { None }
-    }
-}
-
-struct Cluster {
-    world: World,
-    machines: [Machine; 3],
-    members: Vec<Member>,
-}
-
-impl Cluster {
-    /// Starts the nodes, and does not wait for them.
-    fn start(speeds: Speeds, settings: &Settings) -> Self {
-        let log = std::env::var("LOG").ok().map(|level| level.parse().unwrap());
-        let world = World::with_options(1, WorldOptions { log, ..WorldOptions::default() });
-        let machines = add_machines(&world);
-        let mut cluster = Self { world, machines, members: Vec::new() };
-        cluster.set_speeds(speeds);
-
-        let starts =
-            cluster.machines.iter().map(|machine| Member::start(machine, settings.clone()));
-        cluster.members = cluster.run(join_all(starts));
-        cluster
-    }
-
-    fn ready(speeds: Speeds) -> Self {
-        let cluster = Self::start(speeds, &settings());
-        cluster.run(join_all(cluster.members.iter().map(Member::ready)));
-        cluster
-    }
-
-    fn set_speeds(&self, speeds: Speeds) {
-        self.machines.iter().for_each(|machine| machine.set_speeds(speeds));
-    }
-
-    fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        self.world.block_on(async { timeout(120 * SECOND, future).await }).unwrap().unwrap()
-    }
-
-    fn leader(&self) -> Option<(&Member, Ballot)> {
-        let mut running = self.members.iter().filter(|member| member.process.is_running());
-        running.find_map(|member| Some((member, member.ballot_as_leader()?)))
-    }
-
-    /// Writes and reads at all nodes at once, five times. Returns the number of failures.
-    fn use_all_nodes(&self) -> usize {
-        let use_node = async |member: &Member| {
-            let mut failures = 0;
-            for _ in 0..5 {
-                failures += usize::from(member.add(10).await.is_err());
-                failures += usize::from(member.count().await.is_err());
-            }
-            failures
-        };
-        self.run(join_all(self.members.iter().map(use_node))).into_iter().sum()
-    }
-
-    /// Cuts the leader's power, and returns the time until there is another.
-    fn fail_over(&self) -> Duration {
-        self.leader().unwrap().0.process.machine().cut_power();
-        let began = self.world.now();
-        self.run(async {
-            while self.leader().is_none() {
-                sleep(SECOND / 100).await;
-            }
-        });
-        self.world.now().saturating_sub(began)
-    }
-}
 
 /// **E15** A node's *timeout factor* is `1 + (4 × round trip + 2 × write) / election_timeout`,
 /// rounded down, and at most 8. It multiplies `election_timeout` and `election_jitter`, and a
@@ -279,21 +151,7 @@ fn many_groups_share_a_narrow_link() {
     const GROUPS: u64 = 16;
     let world = World::new(1);
     let machines = add_machines(&world);
-    let start = async |machine: &Machine| {
-        let process = machine.start("host");
-        let host = process.spawn(async {
-            let kinds = Kinds::new().app("texts", |_| Texts::default());
-            let host = crate::Opener::new(settings()).kinds(kinds).host().await.unwrap();
-            host.ready().await.unwrap();
-            host
-        });
-        (host.await.unwrap(), process)
-    };
-    let hosts = world.block_on(join_all(machines.iter().map(start))).unwrap();
-
-    let (first, process) = &hosts[0];
-    let created = join_all((1..=GROUPS).map(|id| first.create(GroupId::new(id), "texts")));
-    assert!(world.block_on(process.scope(created)).unwrap().unwrap().iter().all(Result::is_ok));
+    let hosts = start_hosts(&world, &machines, GROUPS);
     world.run_for(3 * SECOND).unwrap();
     for machine in &machines {
         machine.set_speeds(NARROW);

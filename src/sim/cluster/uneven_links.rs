@@ -1,0 +1,207 @@
+//! The last phase of some seeds: slows single nodes and links, and times commits and a failover.
+
+use core::time::Duration;
+
+use futures::future::try_join_all;
+use paxos_core::ids::{GroupId, ReplicaId};
+use tokio::time::{sleep, timeout};
+
+use super::app::MAIN;
+use super::checks::speed::{RoundTrips, Voters};
+use super::clients::{groups_of, send};
+use super::node::Node;
+use super::outcome::{Broken, Check};
+use super::site::{POLL, Site};
+use super::surroundings;
+use crate::sim::Rng;
+
+/// The time in which the measured round trips usually settle, and the leaders move.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
+/// The further time that a busy host may need. It also ends the wait for a failover.
+const PATIENCE: Duration = Duration::from_secs(40);
+/// The time between two stages of a gradual change.
+const STAGE_TIME: Duration = Duration::from_millis(500);
+/// The number of commits whose median is judged.
+const SAMPLES: usize = 7;
+
+/// Call it on a healthy cluster. It leaves the links slow, and a node down.
+pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
+    let groups = groups_of(site, site.contact(rng));
+    let Some(&first) = groups.first().filter(|_| site.wanted().len() >= 3) else { return Ok(()) };
+
+    surroundings::make_fast(site);
+    let _disturbance = site.disturb();
+    for node in site.wanted() {
+        // After an interrupted drain, the best voter might be unwilling to lead.
+        node.with_host(|service| {
+            if let Some(host) = service.host() {
+                host.undrain();
+            }
+        });
+    }
+
+    let round_trips = draw(site, first, rng);
+    slow_down(site, &round_trips, *rng.pick(&[1, 1, 10, 30])).await;
+    sleep(SETTLE_TIME).await;
+
+    let checks = groups.iter().map(|group| check_commits(site, *group, &round_trips, rng.fork()));
+    try_join_all(checks).await?;
+    check_failover(site, first, &round_trips, rng).await
+}
+
+/// Draws slow nodes and slow links, which are often those of the group's leader.
+fn draw(site: &Site, group: GroupId, rng: &mut Rng) -> RoundTrips {
+    // Without slow spells, the request timeout is fixed at 2 s.
+    let millis_max = if site.setup.has_slow_spells { 2000 } else { 1000 };
+    let leader = leader_of(site, group);
+
+    let mut round_trips = RoundTrips::default();
+    for _ in 0..*rng.pick(&[1, 1, 1, 2, 4]) {
+        let mut others = site.shuffled(rng);
+        let node = leader.filter(|_| rng.chance(300)).unwrap_or(others[0]);
+        others.retain(|other| *other != node);
+        if rng.chance(400) {
+            others.truncate(rng.between(1, 2) as usize);
+        }
+
+        let choices = [rng.between(20, 200), rng.between(200, millis_max), millis_max];
+        let round_trip = Duration::from_millis(*rng.pick(&choices));
+        for other in others {
+            round_trips.raise(node.index, other.index, round_trip);
+        }
+    }
+    round_trips
+}
+
+async fn slow_down(site: &Site, round_trips: &RoundTrips, stages: u32) {
+    site.note(format_args!("links slow down over {:?}; {round_trips}", STAGE_TIME * (stages - 1)));
+    for stage in 1..=stages {
+        for from in &site.nodes {
+            for to in &site.nodes {
+                let delay = round_trips.between(from.index, to.index) / 2 * stage / stages;
+                if !delay.is_zero() {
+                    site.world.set_link_delay(&from.machine, &to.machine, delay);
+                }
+            }
+        }
+        sleep(STAGE_TIME).await;
+    }
+}
+
+fn leader_of(site: &Site, group: GroupId) -> Option<&Node> {
+    site.wanted().into_iter().find(|node| node.with_host(|host| host.leads(group)) == Some(true))
+}
+
+/// Returns the group's leader, and the voters that it knows of.
+fn roles_in(site: &Site, group: GroupId) -> Option<(&Node, Voters)> {
+    let leader = leader_of(site, group)?;
+    let ids: Vec<ReplicaId> = if group == MAIN {
+        leader.seen()?.membership.voters().iter().map(|voter| voter.id).collect()
+    } else {
+        leader.with_host(|host| host.placement(group))??.voters
+    };
+
+    let mut nodes = site.wanted();
+    nodes.retain(|node| node.id().is_some_and(|id| ids.contains(&id)));
+    let running = nodes.iter().map(|node| node.index).collect();
+    Some((leader, Voters { running, majority: ids.len() / 2 + 1 }))
+}
+
+/// Times one request of the workload. A read needs a round trip to a quorum, as a command does.
+async fn time_request(
+    site: &Site,
+    node: &Node,
+    group: GroupId,
+    rng: &mut Rng,
+) -> Result<Duration, String> {
+    let command = site.history.borrow_mut().draw(&*site.program, group, rng);
+    let began = site.now();
+    send(site, node, group, command).await?;
+    Ok(site.now().saturating_sub(began))
+}
+
+async fn check_commits(
+    site: &Site,
+    group: GroupId,
+    round_trips: &RoundTrips,
+    mut rng: Rng,
+) -> Result<(), Broken> {
+    let deadline = site.now() + PATIENCE;
+    while let Err(finding) = time_commits(site, group, round_trips, &mut rng).await {
+        if site.now() >= deadline {
+            let detail = format!("{group}: {finding}; {round_trips}");
+            return Err(Check::Speed.broken("commits are slower than the best leader's", detail));
+        }
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Fails unless the group keeps its leader for some commits, whose median is within the limit.
+async fn time_commits(
+    site: &Site,
+    group: GroupId,
+    round_trips: &RoundTrips,
+    rng: &mut Rng,
+) -> Result<(), String> {
+    let (leader, voters) = roles_in(site, group).ok_or("no node leads")?;
+    let limit = round_trips.commit_limit(&voters).ok_or("no quorum runs")?;
+
+    let mut times = Vec::new();
+    for _ in 0..SAMPLES {
+        times.push(time_request(site, leader, group, rng).await);
+        sleep(POLL * 4).await;
+        if leader_of(site, group) != Some(leader) {
+            return Err(format!("{leader} did not keep the lead"));
+        }
+    }
+
+    // Errors sort last.
+    times.sort_unstable();
+    let median = times.swap_remove(SAMPLES / 2)?;
+    let finding = format!("{leader} commits in {median:?}, of {limit:?} allowed with {voters:?}");
+    if median > limit {
+        return Err(finding);
+    }
+    site.note(format_args!("  {group}: {finding}"));
+    Ok(())
+}
+
+async fn check_failover(
+    site: &Site,
+    group: GroupId,
+    round_trips: &RoundTrips,
+    rng: &mut Rng,
+) -> Result<(), Broken> {
+    site.wait(PATIENCE, || roles_in(site, group).is_some()).await;
+    let Some((leader, voters)) = roles_in(site, group) else {
+        let detail = format!("{group}; {round_trips}");
+        return Err(Check::Speed.broken("slow links leave a group without a leader", detail));
+    };
+    let Some(limit) = round_trips.failover_limit(leader.index, &voters) else { return Ok(()) };
+
+    site.cut_power(leader);
+    let began = site.now();
+    let serving = async {
+        loop {
+            sleep(POLL / 4).await;
+            if let Some(successor) = leader_of(site, group)
+                && time_request(site, successor, group, rng).await.is_ok()
+            {
+                return successor.to_string();
+            }
+        }
+    };
+    let successor = timeout(PATIENCE, serving).await.unwrap_or_else(|_| "no node".to_owned());
+
+    let took = site.now().saturating_sub(began);
+    let finding = format!(
+        "{group}: {successor} serves {took:?} after {leader} failed, of {limit:?} allowed with {voters:?}"
+    );
+    if took > limit {
+        let detail = format!("{finding}; {round_trips}");
+        return Err(Check::Speed.broken("a failover is slower than the nearest quorum's", detail));
+    }
+    site.note(format_args!("  {finding}"));
+    Ok(())
+}

@@ -235,3 +235,10 @@ fn monitor_ignores_messages_waiting_for_incarnation_record() {
 fn restarted_replica_sends_heartbeats_to_the_unknown_member_that_it_fetches_from() {
     assert_eq!(run_seed(106_092_506, &Limits::default()).violation, None);
 }
+
+/// The simulator starts no new member while a wiped replica may run. That replica stopped for good
+/// during a restart, after the last value was chosen, and two new members were never started.
+#[test]
+fn newcomers_start_after_a_wiped_replica_fails_to_restart() {
+    assert_pass(&[890_067_625]);
+}

@@ -556,6 +556,9 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
 
         next = cluster.now.after(poll);
 
+        // A replaced directory that delayed the newcomers may have stopped without a halt.
+        cluster.provision_newcomers();
+
         // Messages from the fault phase can still depose a leader for one timeout.
         let agreed = agreed_leader(cluster, core);
         if agreed != leader.0 {

@@ -397,7 +397,15 @@ where
         if let ClientError::Rejected(Rejection::Answer(what)) = &error {
             ledger.unanswerable(what);
         }
-        if !ENDINGS.contains(&ending) && !["too large", "of a level too high"].contains(&ending) {
+        let is_expected = match &error {
+            ClientError::Rejected(Rejection::TooLarge { .. } | Rejection::Level { .. }) => true,
+            // No state diverges here, but a copy may be replacing it. Rule N13.
+            ClientError::Rejected(Rejection::Diverged) => {
+                self.common.disks.as_ref().is_some_and(|disks| disks.is_marked(pending.at))
+            }
+            _ => ENDINGS.contains(&ending),
+        };
+        if !is_expected {
             ledger.unexpected(ending);
         }
 

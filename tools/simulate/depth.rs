@@ -162,6 +162,19 @@ mod tests {
         assert_pass(106_000_397);
     }
 
+    /// A quorum needed one of two replicas with states of the same slot. The copy of each waited for
+    /// the other to report a newer state (N15).
+    #[test]
+    fn copy_does_not_wait_long_for_a_member_that_is_as_far_behind() {
+        assert_pass(890_003_267);
+    }
+
+    /// A replica rejected a request during a streamed copy (N13), which the simulator did not allow.
+    #[test]
+    fn replica_with_an_incomplete_state_may_reject_requests() {
+        assert_pass(890_001_584);
+    }
+
     /// A page of a promise was retransmitted with a longer prefix, before the last page arrived.
     /// The candidate dropped it (Q2) and proposed, within that prefix, the values reported as
     /// chosen. The monitor wrongly checked it against the retransmitted page (P3).

@@ -111,7 +111,13 @@ impl Driver {
     /// Returns whether the missing reports may still be on their way. If not, says so in health.
     fn await_quorum(&mut self, peer: ReplicaId, discards: Slot, now: Time) -> bool {
         let connected: Vec<_> = self.replica.peer_prefixes().map(|(id, _)| id).collect();
-        let may_report = self.is_quorum_with(|id| id != peer && connected.contains(&id));
+        // A member whose state is no newer may be waiting too. One without a state never waits.
+        let is_behind = |id| {
+            self.recent_report(id, now)
+                .is_some_and(|report| Slot::ZERO < report.applied && report.applied <= discards)
+        };
+        let may_report =
+            self.is_quorum_with(|id| id != peer && connected.contains(&id) && !is_behind(id));
         // The group may be waiting for this peer's vote, so an absent member only gets time to connect.
         let timeouts = if may_report { REPORT_TIMEOUTS } else { 1 };
 

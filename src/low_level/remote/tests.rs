@@ -8,6 +8,8 @@ mod frames;
 mod routed;
 mod server;
 #[cfg(feature = "service")]
+mod silence;
+#[cfg(feature = "service")]
 mod versions;
 
 use std::sync::Arc;

@@ -127,6 +127,16 @@ impl Call {
         matches!(self.kind, CallKind::AtMostOnce(_) | CallKind::Open(..) | CallKind::Attempt(..))
     }
 
+    /// Returns whether the call can still succeed if its link ends before the answer.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !matches!(
+            self.kind,
+            CallKind::AtMostOnce(_)
+                | CallKind::Open(..)
+                | CallKind::Attempt(_, Operation::Command(None, _) | Operation::Open(..))
+        )
+    }
+
     /// Returns whether the call writes to the log and may be retried after an unknown outcome.
     pub(crate) fn is_idempotent_write(&self) -> bool {
         matches!(self.kind, CallKind::ExactlyOnce(_) | CallKind::InSession(..) | CallKind::Close(_))

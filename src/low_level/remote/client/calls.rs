@@ -35,6 +35,9 @@ const OUT_BYTES_MAX: usize = 64 * 1024;
 /// How long after a request's timeout its answer becomes overdue.
 const LATE_MAX: Duration = Duration::from_millis(500);
 
+/// How long after the last answer only the last success determines the limit of an attempt.
+const STRETCH_LIFETIME: Duration = Duration::from_secs(30);
+
 /// An unanswered request.
 #[derive(Debug)]
 struct InFlight {
@@ -97,6 +100,12 @@ impl Timeouts {
         let shortened = self.attempt.saturating_sub(self.attempt / 4);
         self.attempt = shortened.max(took * 2).clamp(shortest, shortest * STRETCH_MAX);
     }
+
+    /// Forgets all answers but one that took this long.
+    fn reset(&mut self, took: Duration) {
+        self.attempt = self.attempt_min.unwrap_or(self.attempt);
+        self.on_answer(took);
+    }
 }
 
 /// Returns whether the node worked on a request until it answered, or ran out of time for it.
@@ -122,6 +131,10 @@ pub(crate) struct Calls {
     link: Option<Link>,
     next_number: u64,
     timeouts: Timeouts,
+    /// When an answer last adjusted `timeouts`.
+    adjusted_at: Option<Instant>,
+    /// The time that the last successful request took.
+    succeeded_in: Duration,
 }
 
 impl Calls {
@@ -134,6 +147,8 @@ impl Calls {
             link: None,
             next_number: 1,
             timeouts,
+            adjusted_at: None,
+            succeeded_in: Duration::ZERO,
         }
     }
 
@@ -263,8 +278,29 @@ impl Calls {
         overdue.into_iter().chain(leaves).min()
     }
 
+    /// Returns the time since which the node has owed an answer and no bytes were transferred.
+    pub(crate) fn silent_since(&self) -> Option<Instant> {
+        let link = self.link.as_ref()?;
+        let is_wait = |sent: &Sent| matches!(sent, Sent::Call(call) if call.kind.is_wait());
+        let oldest = link.sent.values().find(|in_flight| !is_wait(&in_flight.sent))?;
+        link.last_io_at.max(Some(oldest.sent_at))
+    }
+
+    /// Returns whether every unanswered request can be sent again on another link.
+    pub(crate) fn are_repeatable(&self) -> bool {
+        let mut sent = self.link.iter().flat_map(|link| link.sent.values());
+        sent.all(|in_flight| match &in_flight.sent {
+            Sent::Call(call) => call.is_repeatable(),
+            Sent::Opening => true,
+        })
+    }
+
     /// Encodes as many queued calls as the node accepts.
     pub(crate) fn fill(&mut self, now: Instant) {
+        if self.adjusted_at.take_if(|at| *at + STRETCH_LIFETIME <= now).is_some() {
+            self.timeouts.reset(self.succeeded_in);
+        }
+
         while let Some(frame_max) = self.sendable_frame_max() {
             if !self.session_queue.is_empty()
                 && let Some(session) = self.session.start_open()
@@ -395,7 +431,12 @@ impl Calls {
                         link.sent.remove(&number).ok_or(ProtocolError::Number(number))?;
                     let is_wait = matches!(&sent, Sent::Call(call) if call.kind.is_wait());
                     if !is_wait && took_its_time(&outcome) {
-                        self.timeouts.on_answer(now.saturating_duration_since(sent_at));
+                        let took = now.saturating_duration_since(sent_at);
+                        self.timeouts.on_answer(took);
+                        self.adjusted_at = Some(now);
+                        if outcome.is_ok() {
+                            self.succeeded_in = took;
+                        }
                     }
 
                     match sent {

@@ -9,6 +9,7 @@ mod reconnect;
 #[cfg(feature = "service")]
 pub(crate) mod routed;
 pub(crate) mod session;
+mod silence;
 
 use core::fmt;
 use core::marker::PhantomData;

@@ -25,6 +25,7 @@ pub struct RemoteOptions {
     /// How long to wait for one node before trying another. It applies to greetings, reads and
     /// commands in the session. Keep it longer than an election, or calls move from node to node
     /// while there is no leader. Default 2 s, which grows to at most 16 s while answers are slow.
+    /// The client leaves sooner if the node greets no new link and another names a different leader.
     pub attempt_timeout: Duration,
     /// How long the session survives without use, measured in log time. The next command then opens
     /// a new one. Keep it longer than any call: a command retried after its session expired ends as

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - There is at most one link at a time.
+//! - At most one link at a time carries requests.
 //! - The task ends when the last client is dropped.
 //! - Reconnection uses exponential backoff with jitter.
 
@@ -22,6 +22,7 @@ use tokio::time::{sleep, sleep_until};
 use crate::low_level::remote::client::call::Call;
 use crate::low_level::remote::client::calls::Calls;
 use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
+use crate::low_level::remote::client::silence::{SilenceCheck, Target};
 use crate::low_level::remote::wire::{Hello, Welcome};
 use crate::low_level::remote::{LinkIo, READ_BYTES, after, poll_link};
 use crate::types::error::Rejection;
@@ -56,6 +57,8 @@ enum End {
     NoClients,
     /// The node named this replica as the leader.
     Redirected(ReplicaId),
+    /// The node is gone, and this other one knows a leader.
+    Gone(ReplicaId),
     /// The link failed for this reason.
     Failed(String),
 }
@@ -95,6 +98,12 @@ impl Reconnector {
                 End::NoClients => return,
                 End::Redirected(leader) => {
                     redirect = Some(leader);
+                    continue;
+                }
+                End::Gone(other) => {
+                    tracing::debug!(replica = replica.number(), "leaving a silent node");
+                    index = replicas.iter().position(|id| *id == other).unwrap_or(index + 1);
+                    avoided = Some(replica);
                     continue;
                 }
                 End::Failed(reason) => reason,
@@ -138,6 +147,7 @@ impl Reconnector {
         let connector = Arc::clone(&self.connector);
         self.rejection = None;
 
+        let began = time::now();
         let mut link = match self.while_queuing(connector.connect(replica)).await {
             None => return End::NoClients,
             Some(Err(error)) => {
@@ -147,17 +157,22 @@ impl Reconnector {
             Some(Ok(link)) => link,
         };
 
-        self.calls.begin(Hello {
+        let hello = Hello {
             cluster: self.options.cluster,
             group: self.options.group,
             frame_max: u32::try_from(self.options.frame_bytes_max).unwrap_or(u32::MAX),
             removes_defaults: true,
-        });
+        };
+        self.calls.begin(hello);
 
-        let end = self.run_link(&mut *link, replica, others).await;
+        let target = Target { connector, hello, replica };
+        let check =
+            SilenceCheck::new(target, self.options.attempt_timeout, time::since(began), began);
+        let end = self.run_link(&mut *link, check, replica, others).await;
         link.close(match &end {
             End::NoClients => "the client was dropped",
             End::Redirected(_) => "the client is reconnecting to the leader",
+            End::Gone(_) => "the node does not answer",
             End::Failed(reason) => reason,
         });
         end
@@ -166,6 +181,7 @@ impl Reconnector {
     async fn run_link(
         &mut self,
         link: &mut dyn ClientLink,
+        mut check: SilenceCheck,
         replica: ReplicaId,
         others: &[ReplicaId],
     ) -> End {
@@ -185,7 +201,8 @@ impl Reconnector {
                 ));
             }
 
-            let limit = leaves_at.unwrap_or(greeting_deadline);
+            let check_at = check.update(self.calls.silent_since(), now);
+            let limit = leaves_at.into_iter().chain(check_at).min().unwrap_or(greeting_deadline);
             let waits = self.calls.has_waiting();
             let sweep_at = self.swept_at + SWEEP_INTERVAL;
             let out = self.calls.out().expect("the link is up");
@@ -199,6 +216,10 @@ impl Reconnector {
                         continue;
                     }
                     None => return End::NoClients,
+                },
+                other = check.finished() => match other {
+                    Some(other) if self.calls.are_repeatable() => return End::Gone(other),
+                    Some(_) | None => continue,
                 },
                 () = sleep_until(limit.into()), if !was_greeted => {
                     return End::Failed("timed out waiting for the greeting".to_owned());

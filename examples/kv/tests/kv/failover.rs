@@ -22,6 +22,13 @@ fn depose(cluster: &mut Cluster) -> Duration {
         thread::sleep(Duration::from_millis(1));
     }
     let took = begin.elapsed();
+    if took > LONGEST + ROUNDS {
+        // The election waits for an fsync of each, which another program's writes can delay.
+        let sync = |id: &u16| cluster.info_of("stats", *id, "log_sync_p99_us");
+        let syncs: Vec<_> = others.iter().filter_map(sync).collect();
+        println!("an election took {took:.1?}, with an fsync p99 of {} us", syncs.join(" and "));
+    }
+
     cluster.start(old);
     cluster.wait_until_equal();
     took
@@ -41,6 +48,9 @@ fn killed_leader_is_replaced_within_an_election_timeout() {
     println!(
         "{kills} leaders killed: another one after {median:.1?} at the median, the slowest {slowest:.1?}"
     );
-    assert!(median <= LONGEST + ROUNDS, "{median:?}");
-    assert!(longest <= LONGEST + ROUNDS + Duration::from_millis(50), "{longest:?}");
+    assert!(median <= LONGEST + ROUNDS, "the median is {median:?}");
+    assert!(
+        longest <= LONGEST + ROUNDS + Duration::from_millis(50),
+        "the slowest took {longest:?}"
+    );
 }

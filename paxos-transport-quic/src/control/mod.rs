@@ -120,8 +120,15 @@ pub struct SecretInUse {
 
 /// A control connection could not be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{0}")]
-pub struct DialError(String);
+#[error("{}", .0.text)]
+pub struct DialError(Close);
+
+impl DialError {
+    /// Returns whether one side refused the other's credentials.
+    pub fn is_about_credentials(&self) -> bool {
+        self.0.code == Some(Code::Key)
+    }
+}
 
 impl fmt::Debug for ControlEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -282,8 +289,7 @@ impl ControlEndpoint {
     pub async fn connect(&self, address: &str) -> Result<Box<dyn ClientLink>, DialError> {
         let credentials = self.credentials();
         let recheck = Recheck::new(credentials, Some(bind::host_of(address)));
-        let (connection, stream) =
-            self.dial(credentials, address).await.map_err(|close| DialError(close.text))?;
+        let (connection, stream) = self.dial(credentials, address).await.map_err(DialError)?;
 
         tokio::spawn(recheck.run(connection));
         Ok(stream)
@@ -293,11 +299,10 @@ impl ControlEndpoint {
     /// accepted at present. It sends no request.
     pub async fn secret_in_use(&self, address: &str) -> Result<SecretInUse, DialError> {
         let credentials = self.credentials().accepting_both_secrets();
-        let (connection, stream) =
-            self.dial(&credentials, address).await.map_err(|close| DialError(close.text))?;
+        let (connection, stream) = self.dial(&credentials, address).await.map_err(DialError)?;
 
         let certificates = connection.certificates;
-        let no_key = || DialError("it presented no key".to_owned());
+        let no_key = || DialError(Close::lost("it presented no key"));
         let (first, key) = certificates.first().zip(stream.key()).ok_or_else(no_key)?;
         let verified = credentials.policy().verify_node((first, &[]), unix_now(), None);
         Ok(SecretInUse { key, is_previous: verified.is_err() })

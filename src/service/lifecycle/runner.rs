@@ -31,7 +31,9 @@ use crate::service::lifecycle::catch_up::catch_up;
 use crate::service::lineage::first_start::FirstStart;
 use crate::service::lineage::{conflict, rivals, start_checks};
 use crate::service::membership::plan::Planner;
-use crate::service::membership::{address, bootstrap, contact, own_name, rejoin, rotation, voters};
+use crate::service::membership::{
+    address, bootstrap, contact, own_name, rejoin, rotation, secret_check, voters,
+};
 use crate::service::protocol::profile::wall_millis;
 use crate::service::reporter::Reporter;
 use crate::service::server::admin::serve_admin;
@@ -128,6 +130,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     }
     tasks.spawn(schedule::run(Arc::clone(&parts.backups), settings.backup.clone()));
     tasks.spawn(rotation::follow(Arc::clone(&parts.members)));
+    tasks.spawn(secret_check::run(Arc::clone(&parts.members)));
     // It reads the real process's memory, which would differ between runs of a seed.
     if !paxos_env::is_simulated() {
         tasks.spawn(Arc::clone(&parts.surveyor).keep_measuring());

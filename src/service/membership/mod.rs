@@ -17,6 +17,7 @@ pub(super) mod plan;
 mod policy;
 pub(super) mod rejoin;
 pub(super) mod rotation;
+pub(super) mod secret_check;
 pub(super) mod voters;
 
 use std::collections::BTreeMap;

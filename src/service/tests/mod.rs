@@ -18,6 +18,7 @@ mod health;
 mod host_changes;
 mod large_states;
 mod majorities;
+mod missed_secret;
 mod orders;
 mod power_loss;
 mod replays;

@@ -319,6 +319,16 @@ pub(crate) struct Progress {
     pub(crate) stall: Option<Duration>,
 }
 
+/// A transfer of leadership that this replica has begun.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
+pub(crate) struct HandedOver {
+    /// The ballot under which it led.
+    pub(crate) ballot: Ballot,
+    pub(crate) to: ReplicaId,
+    pub(crate) cause: &'static str,
+}
+
 /// The state that the driver last published.
 #[derive(Debug)]
 pub(crate) struct Published {
@@ -328,6 +338,8 @@ pub(crate) struct Published {
     pub(crate) is_quiescent: bool,
     pub(crate) status: Status,
     pub(crate) progress: Progress,
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
+    pub(crate) handed_over: Option<HandedOver>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
@@ -352,6 +364,7 @@ impl Published {
             is_quiescent: false,
             status,
             progress: Progress::default(),
+            handed_over: None,
             disk_space: DiskSpace::Ample,
             membership: replica.membership().clone(),
             memberships: replica.memberships(),

@@ -552,7 +552,10 @@ async fn snapshots_trims_and_exports_on_request() {
     }
     let through = Some(paxos::Slot::new(1));
     let reason = failed(endpoints.ask(0, Request::Trim { through }).await);
-    assert_eq!(reason, "cannot trim through slot 1: there is no snapshot; make one first");
+    assert_eq!(
+        reason,
+        "cannot trim through slot 1: there is no snapshot; make one first, with paxosctl snapshot"
+    );
     let Answer::Snapshot(made) = endpoints.ask(0, Request::Snapshot).await else {
         panic!("no snapshot")
     };

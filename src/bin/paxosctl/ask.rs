@@ -14,6 +14,8 @@ use paxos::admin::{Answer, FaultCode, Request};
 
 use crate::outcome::Failure;
 
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+
 pub(crate) type Sender = mpsc::Sender<Result<Answer, RequestError>>;
 
 /// A failed request.
@@ -180,13 +182,20 @@ fn connect_error(socket: &Path, error: &io::Error) -> RequestError {
     }
 }
 
+/// Adds time for the two connections that precede a request to another machine. They take about six
+/// round trips, and fail by themselves if nothing answers.
+fn allowance(socket: &Path, timeout: Duration) -> Duration {
+    let is_remote = crate::nodes::as_address(socket).is_some();
+    if is_remote { timeout + timeout.min(CONNECT_TIME_MAX) * 2 } else { timeout }
+}
+
 /// Sends a request to one node and waits for its answer.
 pub(crate) fn one(
     socket: &Path,
     request: Request,
     timeout: Duration,
 ) -> Result<Answer, RequestError> {
-    send(socket, request).next(Some(Instant::now() + timeout))
+    send(socket, request).next(Some(Instant::now() + allowance(socket, timeout)))
 }
 
 /// Sends a request to all `sockets` concurrently, and returns the answers in the same order.
@@ -195,9 +204,10 @@ pub(crate) fn all(
     request: &Request,
     timeout: Duration,
 ) -> Vec<Result<Answer, RequestError>> {
-    let until = Some(Instant::now() + timeout);
+    let began = Instant::now();
     let asked: Vec<_> = sockets.iter().map(|socket| send(socket, request.clone())).collect();
-    asked.into_iter().map(|answers| answers.next(until)).collect()
+    let wait = |answers: Answers| answers.next(Some(began + allowance(&answers.socket, timeout)));
+    asked.into_iter().map(wait).collect()
 }
 
 /// Sends a request whose answer is followed by bytes, and returns both. The timeout applies to each

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use paxos::admin::{
-    Answer, ClusterReport, ClusterState, NodeReport, Request, StatusReport, SurveyedMember,
+    Answer, ClusterEvent, ClusterReport, ClusterState, NodeReport, Request, StatusReport,
+    SurveyedMember,
 };
 use paxos::core::port::DiskSpace;
 use paxos::storage::report::Table;
@@ -81,7 +82,8 @@ fn print_health(member: &SurveyedMember) {
     match (&member.report, &member.silence) {
         (Some(report), _) => health::print_report(address, &report.health),
         (None, Some(reason)) => {
-            print_line(format_args!("no answer: {id} at {address}\n  {reason}"));
+            let since = absence(member).map(|time| format!(", {time}")).unwrap_or_default();
+            print_line(format_args!("no answer: {id} at {address}{since}\n  {reason}"));
         }
         (None, None) => {
             let verdict = if member.is_connected { "connected" } else { "not connected" };
@@ -105,7 +107,20 @@ fn verdict(report: &ClusterReport) -> String {
         Some(1) => "; it survives 1 failure".to_owned(),
         Some(count) => format!("; it survives {count} failures"),
     };
-    format!("{state}: {}{tolerance}", report.summary)
+    let is_estimate = report.is_uncertain && report.tolerates.is_some();
+    let doubt = if is_estimate { ", as far as this node can tell" } else { "" };
+    format!("{state}: {}{tolerance}{doubt}", report.summary)
+}
+
+fn absence(member: &SurveyedMember) -> Option<String> {
+    let absence = member.absence?;
+    let bound = if absence.is_lower_bound { "at least " } else { "" };
+    Some(format!("down {bound}{}", format_duration(absence.duration)))
+}
+
+fn event_line(event: &ClusterEvent) -> String {
+    let cause = event.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    format!("{} ago: {}{cause}", format_duration(event.age), event.what)
 }
 
 pub(crate) fn print_status(report: &ClusterReport) {
@@ -129,6 +144,7 @@ pub(crate) fn print_status(report: &ClusterReport) {
     print_line(table);
     print_line(verdict(report));
     notes(report).into_iter().for_each(print_line);
+    report.events.iter().map(event_line).for_each(print_line);
 }
 
 fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 11] {
@@ -156,7 +172,7 @@ fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 11]
         member.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100)),
         report.map(disk),
         report.and_then(|report| report.memory_bytes).map(format_bytes),
-        report.map(|report| format_duration(report.status.uptime)),
+        report.map(|report| format_duration(report.status.uptime)).or_else(|| absence(member)),
         problems,
     ]
 }
@@ -190,9 +206,13 @@ fn notes(report: &ClusterReport) -> Vec<String> {
     let versions = report.members.iter().filter_map(|member| Some((member.id, version(member)?)));
 
     let mut notes = Vec::new();
-    notes.extend(report.cluster.map(|cluster| format!("cluster {cluster}, at level {level}")));
+    let name = report.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+    notes
+        .extend(report.cluster.map(|cluster| format!("cluster {cluster}{name}, at level {level}")));
     notes.extend(version_notes(versions));
     notes.extend(report.leader.map(|leader| format!("{leader} leads")));
+    let drained = answered().filter(|node| node.is_drained).map(|node| node.status.replica);
+    notes.extend(drained.map(|id| format!("{id} is drained, until paxosctl undrain or a restart")));
 
     let known = report.members.iter().map(|member| member.known.map(|known| known.machine)).min();
     if let Some(known) = known.flatten().filter(|known| *known > level) {

@@ -95,8 +95,11 @@ pub(crate) fn print_report(place: &str, report: &HealthReport) {
         print_line(format_args!("  {} ({}): {}", problem.name, problem.severity, problem.cause));
         print_line(format_args!("    remedy: {}", problem.remedy));
     }
-    match &report.needed_because {
-        Some(reason) => print_line(format_args!("  can be stopped now: no, {reason}")),
-        None => print_line("  can be stopped now: yes"),
+    match (&report.needed_because, &report.stop_assumes) {
+        (Some(reason), _) => print_line(format_args!("  can be stopped now: no, {reason}")),
+        (None, Some(assumed)) => {
+            print_line(format_args!("  can be stopped now: yes, if {assumed}"))
+        }
+        (None, None) => print_line("  can be stopped now: yes"),
     }
 }

@@ -56,9 +56,7 @@ pub(crate) fn exchange(
 
 fn failure(address: &str, error: &OperationError) -> RequestError {
     let text = format!("{address}: {error}");
-    let is_about_credentials =
-        ["secret", "certificate"].iter().any(|word| error.to_string().contains(word));
-    if matches!(error, OperationError::Refused(_)) || is_about_credentials {
+    if matches!(error, OperationError::Refused(_)) {
         RequestError::Refused(text)
     } else {
         RequestError::NoAnswer(text)
@@ -83,7 +81,7 @@ pub(crate) fn any_peer(timeout: Duration) -> Result<String, Failure> {
     }
     drop(sender);
 
-    let mut deadline = Instant::now() + timeout * 2;
+    let mut deadline = Instant::now() + timeout * 4;
     let mut leaderless = None;
     let mut failures = Vec::new();
     while let Ok((peer, answer)) =

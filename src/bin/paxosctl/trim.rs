@@ -5,7 +5,7 @@ use paxos::admin::{Answer, Request, TrimReport};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};
-use crate::ask::{self, RequestError};
+use crate::ask;
 use crate::nodes;
 use crate::outcome::{Failure, print_line};
 
@@ -22,9 +22,6 @@ pub(crate) fn run(target: &OneNode, through: Option<Slot>) -> Result<(), Failure
             Ok(())
         }
         Ok(_) => Err(ask::unexpected(&socket).into()),
-        Err(RequestError::Refused(reason)) if reason.ends_with("make one first") => {
-            Err(Failure::Failed(format!("{reason}, with paxosctl snapshot")))
-        }
         Err(error) => Err(error.into()),
     }
 }

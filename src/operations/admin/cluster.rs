@@ -26,8 +26,8 @@ pub struct ClusterReport {
     /// The leader of group 0.
     #[serde(with = "plain")]
     pub leader: Option<ReplicaId>,
-    /// How many more members may fail, whichever they are, while every group keeps its quorum.
-    /// `None` if a quorum is lost already.
+    /// How many more members may fail, whichever they are, while in every group some voter keeps links
+    /// to a quorum. `None` if a quorum is lost already.
     pub tolerates: Option<usize>,
     /// The members, in the order of their ids.
     pub members: Vec<SurveyedMember>,
@@ -39,6 +39,27 @@ pub struct ClusterReport {
     pub backups: Option<BackupAge>,
     /// The last ten minutes, oldest first.
     pub history: Vec<Activity>,
+    /// The reporting node's setting `cluster_name`.
+    pub name: Option<String>,
+    /// Whether `state` or `tolerates` depends on members or links that the reporting node cannot see.
+    #[serde(default)]
+    pub is_uncertain: bool,
+    /// The last elections and changes of members in group 0, newest first.
+    #[serde(default)]
+    pub events: Vec<ClusterEvent>,
+}
+
+/// An election or a change of members that a running member has seen.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterEvent {
+    /// The time since it happened.
+    #[serde(rename = "age_ms", with = "plain")]
+    pub age: Duration,
+    /// What happened.
+    pub what: String,
+    /// Why, if that is known.
+    pub cause: Option<String>,
 }
 
 /// Whether a cluster serves.
@@ -52,7 +73,7 @@ pub enum ClusterState {
     Unavailable,
     /// The reporting node is not a member yet.
     Waiting,
-    /// The cluster serves, but a member or a replica is missing.
+    /// The cluster serves, but a member, a link or a replica is missing.
     #[serde(other)]
     Degraded,
 }
@@ -74,7 +95,7 @@ pub struct SurveyedMember {
     pub is_earlier_release: bool,
     /// The reason why it did not answer.
     pub silence: Option<String>,
-    /// The time that its answer took to begin, in microseconds.
+    /// The round trip from the reporting node, in microseconds.
     pub round_trip_us: Option<u64>,
     /// The slots of group 0 that are committed elsewhere and not applied there. Without a report,
     /// it is based on the member's last heartbeat.
@@ -83,6 +104,35 @@ pub struct SurveyedMember {
     pub known: Option<LevelReport>,
     /// Its own report.
     pub report: Option<Box<NodeReport>>,
+    /// Its links to the other members, except those of which nothing is known.
+    #[serde(default)]
+    pub links: Vec<LinkReport>,
+    /// How long no member that answered has had a link to it.
+    pub absence: Option<Absence>,
+}
+
+/// The link from one member to another.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct LinkReport {
+    /// The other member.
+    #[serde(with = "plain")]
+    pub to: ReplicaId,
+    /// Whether heartbeats flow in both directions.
+    pub works: bool,
+    /// The round trip in microseconds, once it is measured.
+    pub round_trip_us: Option<u64>,
+}
+
+/// How long a member has been unreachable.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Absence {
+    /// The time.
+    #[serde(rename = "duration_ms", with = "plain")]
+    pub duration: Duration,
+    /// Whether it may be longer, because the others have started since.
+    pub is_lower_bound: bool,
 }
 
 impl SurveyedMember {
@@ -111,6 +161,9 @@ pub struct NodeReport {
     pub replicas: usize,
     /// The number of those that it leads.
     pub leads: usize,
+    /// Whether it was drained, and so avoids leading. Release 0.1.5 does not report it.
+    #[serde(default)]
+    pub is_drained: bool,
 }
 
 /// A group that needs attention.
@@ -157,6 +210,9 @@ pub struct Activity {
     pub commits: u64,
     /// The total time from proposing those until they were committed, in microseconds.
     pub commit_us: u64,
+    /// The 99th percentile of those times, at the member where it is highest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_p99_us: Option<u64>,
     /// The elections that were won.
     pub elections: u64,
 }

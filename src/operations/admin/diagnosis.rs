@@ -8,6 +8,7 @@ use paxos_core::port::DiskSpace;
 
 use crate::base::problem::Problem;
 use crate::operations::admin::bottlenecks;
+use crate::operations::admin::need::{Need, Network, is_quorum};
 use crate::runtime::shared::Shared;
 use crate::runtime::status::{Leadership, Pace, Published};
 use crate::types::capacity::MemoryUsage;
@@ -23,7 +24,6 @@ pub(crate) enum LeaderContact {
 }
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Diagnosis {
     /// The reported problems, then the derived ones. The other fields are not repeated here.
     pub(crate) problems: Vec<Problem>,
@@ -36,8 +36,7 @@ pub(crate) struct Diagnosis {
     pub(crate) is_stopped: bool,
     /// The hosts of the other members that are unreachable or behind.
     pub(crate) missing: Vec<ReplicaId>,
-    /// Whether the replica votes, and the other live voters are no quorum.
-    pub(crate) is_needed: bool,
+    pub(crate) need: Need,
     /// The epoch of the newest membership that a replica without a leader knows, and its voters' hosts.
     #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only hosts have a catalog"))]
     pub(crate) last_voters: Option<(Epoch, Vec<ReplicaId>)>,
@@ -45,6 +44,11 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     pub(crate) fn of(shared: &Shared) -> Self {
+        Self::within(shared, &Network::default())
+    }
+
+    /// Like [`Diagnosis::of`], for a host that knows the links between the others.
+    pub(crate) fn within(shared: &Shared, network: &Network) -> Self {
         let stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);
         if let Some(reason) = stopped {
             return Self::of_stopped(reason);
@@ -78,6 +82,10 @@ impl Diagnosis {
 
             let own = published.status.replica;
             let is_live = |id| progress.live_peers.contains(&id);
+            let needs = published
+                .memberships
+                .iter()
+                .map(|(_, known)| Need::of(own, known, is_live, network));
             let members = published.membership.members();
             let newest =
                 published.memberships.last().filter(|_| leader != LeaderContact::Connected);
@@ -100,9 +108,7 @@ impl Diagnosis {
                     .filter(|member| member.id != own && !is_live(member.id))
                     .map(host_of)
                     .collect(),
-                is_needed: published.memberships.iter().any(|(_, membership)| {
-                    membership.voter_index(own).is_some() && !has_quorum(membership, is_live)
-                }),
+                need: needs.max().unwrap_or(Need::Spare),
                 last_voters: newest.map(|(_, membership)| {
                     (membership.epoch(), membership.voters().iter().map(host_of).collect())
                 }),
@@ -124,7 +130,7 @@ impl Diagnosis {
             catch_up_progress: None,
             is_stopped: true,
             missing: Vec::new(),
-            is_needed: false,
+            need: Need::Spare,
             last_voters: None,
         }
     }
@@ -132,8 +138,7 @@ impl Diagnosis {
 
 /// Returns whether the voters that count can both elect a leader and commit.
 pub(crate) fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
-    let voters = membership.voters_where(counts);
-    membership.quorums().is_prepare_quorum(voters) && membership.quorums().is_accept_quorum(voters)
+    is_quorum(membership.quorums(), membership.voters_where(counts))
 }
 
 fn memory_problem(usage: &MemoryUsage) -> Option<Problem> {

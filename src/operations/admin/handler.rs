@@ -382,6 +382,9 @@ impl Handler {
     async fn trim(&self, through: Option<Slot>) -> Answer {
         match control::trim(&self.shared, through).await {
             Ok(trimmed) => Answer::Trimmed(TrimReport { replica: self.identity.replica, trimmed }),
+            Err(error @ TrimLogError::NotIncluded { .. }) => {
+                error_answer(false, &format!("{error}, with paxosctl snapshot"))
+            }
             Err(error) => error_answer(matches!(error, TrimLogError::Stopped), &error),
         }
     }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::problem::Problem;
 use crate::operations::admin::diagnosis::{Diagnosis, LeaderContact};
+use crate::operations::admin::need::Need;
 use crate::operations::admin::plain;
 
 /// A node's verdict on itself, with all causes and remedies.
@@ -20,11 +21,14 @@ pub struct HealthReport {
     pub live: bool,
     /// Its problems. Those that make it unready come first.
     pub problems: Vec<Problem>,
-    /// Whether every group that it votes in has a quorum of other voters that are connected and
+    /// Whether every group that it votes in has another voter with links to a quorum of others that
     /// have caught up. A crash within the last election timeout may not be known yet.
     pub can_stop: bool,
     /// The reason why it should not be stopped now.
     pub needed_because: Option<String>,
+    /// With `can_stop`, what the node had to assume because it cannot know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_assumes: Option<String>,
     /// With the problem `waiting`, a stable name for its cause, such as `no_majority`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
@@ -40,6 +44,7 @@ impl HealthReport {
             problems: Vec::new(),
             can_stop: true,
             needed_because: None,
+            stop_assumes: None,
             waiting: None,
         }
     }
@@ -56,17 +61,22 @@ impl HealthReport {
 
         if !diagnosis.missing.is_empty() {
             let missing: Vec<_> = diagnosis.missing.iter().map(ToString::to_string).collect();
+            let remedy = if diagnosis.leader == LeaderContact::Connected {
+                "start each or repair its link. If it is gone for good, replace or remove it"
+            } else {
+                "start each or repair its link. No member can be replaced without a leader"
+            };
             report.add([Problem::warning(
                 "members_missing",
                 format!("unreachable or behind: {}", missing.join(", ")),
-                "start or replace each, or remove it if it is gone for good",
+                remedy,
             )]);
         }
-        if diagnosis.is_needed {
-            report.mark_needed_by("the cluster");
-        } else if report.live && diagnosis.leader != LeaderContact::Connected {
-            report.can_stop = false;
-            report.needed_because = Some("it knows no leader, and an election may need it".into());
+        report.add_need(diagnosis.need, "the cluster");
+        if report.live && diagnosis.leader != LeaderContact::Connected {
+            report.forbid_stop(
+                "it knows no leader, and cannot tell whether an election needs it".to_owned(),
+            );
         }
         report
     }
@@ -77,9 +87,31 @@ impl HealthReport {
         self.ready = !self.problems.iter().any(Problem::is_unready);
     }
 
-    pub(crate) fn mark_needed_by(&mut self, groups: &str) {
+    pub(crate) fn add_need(&mut self, need: Need, groups: &str) {
+        match need {
+            Need::Spare => {}
+            Need::SpareIfLinked => {
+                let assumption = "the other voters reach each other, which this node cannot see";
+                self.stop_assumes = self.can_stop.then(|| assumption.to_owned());
+            }
+            Need::Unknown => self.forbid_stop(format!(
+                "{groups} would have no quorum among the voters that this node reaches, and it \
+                 cannot tell the state of the others"
+            )),
+            Need::ForLinks => self.forbid_stop(format!(
+                "{groups} would have no quorum, because links between the other voters are broken; \
+                 `paxosctl status` names them"
+            )),
+            Need::ForQuorum => {
+                self.forbid_stop(format!("{groups} would have no quorum of live voters"))
+            }
+        }
+    }
+
+    fn forbid_stop(&mut self, reason: String) {
         self.can_stop = false;
-        self.needed_because.get_or_insert(format!("{groups} would have no quorum of live voters"));
+        self.stop_assumes = None;
+        self.needed_because.get_or_insert(reason);
     }
 }
 

@@ -28,6 +28,7 @@ mod export;
 mod groups;
 mod handler;
 mod health;
+mod need;
 #[cfg(feature = "wal")]
 mod offline;
 mod options;
@@ -45,7 +46,8 @@ pub use alarm::AlarmReport;
 pub use backups::{BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport};
 pub use change::ChangeRequest;
 pub use cluster::{
-    Activity, BackupAge, ClusterReport, ClusterState, NodeReport, SurveyedMember, TroubledGroup,
+    Absence, Activity, BackupAge, ClusterEvent, ClusterReport, ClusterState, LinkReport,
+    NodeReport, SurveyedMember, TroubledGroup,
 };
 pub use connection::LINE_BYTES_MAX;
 pub use copies::AllowedCopiesReport;
@@ -60,6 +62,8 @@ pub use groups::{
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use health::HealthReport;
+#[cfg(feature = "service")]
+pub(crate) use need::{Mesh, Need, Network};
 #[cfg(feature = "wal")]
 pub use offline::{OfflineExport, RecoveryMethod};
 pub use options::{AdminError, AdminOptions};

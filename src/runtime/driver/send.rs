@@ -54,6 +54,8 @@ impl Driver {
                 if let Body::Fetch(fetch) = &message.body {
                     self.timing.on_fetch(fetch.from, now);
                     self.prepare_to_learn_from(peer);
+                } else if let Body::Transfer(_) = message.body {
+                    self.note_transfer_by_priority(peer);
                 }
                 self.send_one(peer, message, now);
             }

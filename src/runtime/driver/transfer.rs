@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use crate::runtime::driver::Driver;
 use crate::runtime::mailbox::TransferRequest;
 use crate::runtime::shared::Closing;
+use crate::runtime::status::HandedOver;
 use crate::types::error::TransferError;
 
 type ReplySender = oneshot::Sender<Result<Ballot, TransferError>>;
@@ -68,6 +69,7 @@ impl Driver {
         match (self.replica.transfer(to, now), ballot) {
             (Ok(()), Some(ballot)) => {
                 tracing::info!(replica = self.id.number(), %to, %ballot, "transferring leadership");
+                self.note_handover(to, "a transfer was requested");
                 let deadline = now.after(self.config.election_timeout * 3);
                 if let Some(previous) = self.transfers.pending.take() {
                     // A new transfer can start only after the previous one was aborted.
@@ -77,6 +79,21 @@ impl Driver {
             }
             (Ok(()), None) => unreachable!("a leader has a ballot"),
             (Err(error), _) => reply(answer, Err(TransferError::Refused(error))),
+        }
+    }
+
+    /// Records why this leader has begun a transfer, for the list of elections.
+    pub(super) fn note_handover(&self, to: ReplicaId, cause: &'static str) {
+        let cause = if self.handover.is_draining { "it is drained" } else { cause };
+        let note = self.replica.leader().map(|ballot| HandedOver { ballot, to, cause });
+        self.shared.published(|published| published.handed_over = note);
+    }
+
+    /// Records a transfer that the replica has begun by itself. Rule E11.
+    pub(super) fn note_transfer_by_priority(&self, to: ReplicaId) {
+        let noted = self.shared.published(|published| published.handed_over);
+        if noted.is_none_or(|note| (Some(note.ballot), note.to) != (self.replica.leader(), to)) {
+            self.note_handover(to, "its priority is lower");
         }
     }
 
@@ -108,6 +125,7 @@ impl Driver {
                 %to,
                 "transferring leadership before shutdown"
             );
+            self.note_handover(to, "it is shutting down");
             wait = self.config.election_timeout;
         }
         self.transfers.close_by = Some(now.after(wait));

@@ -19,6 +19,7 @@ pub(crate) const REBUILD: u64 = 6;
 pub(crate) const BACKUPS: u64 = 9;
 pub(crate) const REPAIR: u64 = 10;
 pub(crate) const DAMAGE: u64 = 11;
+pub(crate) const SURVEY: u64 = 12;
 
 pub(crate) async fn call(
     switch: &Switch,

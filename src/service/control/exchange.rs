@@ -44,9 +44,21 @@ pub(crate) async fn call(
     request: &Request,
     limit: Duration,
 ) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
+    call_with(endpoint, address, request, limit, OperationError::Unavailable).await
+}
+
+/// Like [`call`], and `refusal` makes the error for credentials that either side refuses.
+pub(crate) async fn call_with(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    request: &Request,
+    limit: Duration,
+    refusal: fn(String) -> OperationError,
+) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
     let connected = timeout(endpoint.limits().handshake_timeout * 2, endpoint.connect(address));
     let mut link = match connected.await {
         Ok(Ok(link)) => link,
+        Ok(Err(error)) if error.is_about_credentials() => return Err(refusal(error.to_string())),
         Ok(Err(error)) => return Err(OperationError::Unavailable(error.to_string())),
         Err(_) => return Err(OperationError::Unavailable("timed out connecting".to_owned())),
     };

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::base::problem::{Problem, Severity};
+use crate::operations::admin::{Need, Network};
 use crate::runtime::switch::CallError;
 use crate::service::control::calls;
 use crate::service::groups::Groups;
@@ -45,6 +46,8 @@ struct Verdict {
 pub(super) struct Monitor {
     catalog_is_current: Notify,
     verdict: watch::Sender<Verdict>,
+    /// See [`Network::relayed`].
+    relayed: watch::Sender<Vec<ReplicaId>>,
 }
 
 /// Names the groups in the cause of a problem. Returns `None` if there are none.
@@ -109,9 +112,21 @@ impl Groups {
         with_group_names(&self.survey().unavailable, unavailable_problem())
     }
 
-    /// Names the groups that have no live quorum without this host, if there are any.
-    pub(crate) fn dependent_groups(&self) -> Option<String> {
-        name_groups(self.survey().dependent.into_iter())
+    /// Names the groups that need this host most, if any may need it.
+    pub(crate) fn dependent_groups(&self) -> Option<(Need, String)> {
+        let dependent = self.survey().dependent;
+        let most = dependent.iter().map(|(need, _)| *need).max()?;
+        let groups = dependent.into_iter().filter(|(need, _)| *need == most);
+        Some((most, name_groups(groups.map(|(_, group)| group))?))
+    }
+
+    pub(crate) fn network(&self) -> Network {
+        let links = self.host.resources().switch.links();
+        Network { links, relayed: self.monitor.relayed.borrow().clone() }
+    }
+
+    pub(crate) fn set_relayed(&self, hosts: Vec<ReplicaId>) {
+        self.monitor.relayed.send_replace(hosts);
     }
 
     /// Waits until this host's replicas vote and have caught up. The catalog must be current.
@@ -219,8 +234,10 @@ impl Groups {
     /// Returns the condition of this host's replica of each group in the request.
     pub(crate) fn answer_conditions(&self, request: &[u8]) -> Bytes {
         let replicas = self.replicas();
+        let network = self.network();
         let condition = |number: &[u8; 8]| {
-            let diagnosis = diagnose(&replicas, GroupId::new(u64::from_le_bytes(*number)));
+            let diagnosis =
+                diagnose(&replicas, GroupId::new(u64::from_le_bytes(*number)), &network);
             diagnosis.as_ref().map_or(Condition::Faulty, Condition::of) as u8
         };
         request.as_chunks().0.iter().map(condition).collect()

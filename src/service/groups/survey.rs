@@ -5,7 +5,7 @@ use paxos_core::membership::Membership;
 
 use crate::base::problem::Problem;
 use crate::operations::admin::bottlenecks::HOST_WIDE;
-use crate::operations::admin::{Diagnosis, LeaderContact, has_quorum};
+use crate::operations::admin::{Diagnosis, LeaderContact, Need, Network, has_quorum};
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::damage::STATE_REPAIR;
 use crate::service::groups::rebuild::damage_problem;
@@ -57,8 +57,8 @@ pub(super) struct Survey {
     pub(super) under_replicated: Vec<GroupId>,
     /// The groups whose live voters are no quorum.
     pub(super) unavailable: Vec<GroupId>,
-    /// The groups that have no live quorum without this host.
-    pub(super) dependent: Vec<GroupId>,
+    /// The groups that may not serve without this host.
+    pub(super) dependent: Vec<(Need, GroupId)>,
 }
 
 /// The members of group 0, as this host sees them.
@@ -68,6 +68,7 @@ struct Hosts {
     is_new: bool,
     members: Membership,
     unreachable: Vec<ReplicaId>,
+    network: Network,
 }
 
 impl Hosts {
@@ -96,10 +97,11 @@ impl Hosts {
 pub(super) fn diagnose(
     replicas: &[(GroupId, Option<Started>)],
     group: GroupId,
+    network: &Network,
 ) -> Option<Diagnosis> {
     let index = replicas.binary_search_by_key(&group, |(group, _)| *group).ok()?;
     Some(match replicas[index].1.as_ref()? {
-        Ok(node) => Diagnosis::of(&node.shared()),
+        Ok(node) => Diagnosis::within(&node.shared(), network),
         Err(GroupError::Failed { reason, .. }) => {
             Diagnosis::of_stopped(format!("it could not start: {reason}"))
         }
@@ -160,11 +162,10 @@ impl Survey {
         }
 
         // An idle group learns of a dead host later than group 0 does.
-        let may_vote = membership.voter_index(hosts.own).is_some()
-            && local.is_none_or(|local| !local.is_stopped);
-        let others_suffice = has_quorum(membership, |id| id != hosts.own && is_live(id));
-        if may_vote && !others_suffice || local.is_some_and(|local| local.is_needed) {
-            self.dependent.push(group);
+        if local.is_none_or(|local| !local.is_stopped) {
+            let need = Need::of(hosts.own, membership, is_live, &hosts.network);
+            let need = local.map_or(need, |local| need.max(local.need));
+            self.dependent.extend((need != Need::Spare).then_some((need, group)));
         }
     }
 
@@ -225,6 +226,7 @@ impl Groups {
             is_new: self.hosts.published(|published| published.status.incarnation.boot() == 1),
             members: self.hosts.membership(),
             unreachable: self.unreachable_hosts(),
+            network: self.network(),
         };
         let replicas = self.replicas();
         let damaged = self.damaged_groups();
@@ -239,7 +241,7 @@ impl Groups {
             ..Survey::default()
         };
         for (group, entry) in catalog.entries() {
-            let mut local = diagnose(&replicas, group);
+            let mut local = diagnose(&replicas, group, &hosts.network);
             if let Some(local) = local.as_mut().filter(|local| local.is_stopped)
                 && damaged.contains(&group)
             {

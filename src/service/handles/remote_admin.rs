@@ -49,17 +49,24 @@ impl RemoteAdmin {
     ///
     /// # Errors
     ///
-    /// [`OperationError::Unavailable`] if the node cannot be reached or the handshake fails, and
-    /// [`OperationError::Refused`] if it does not allow the request, has other names than the
-    /// settings, or runs release 0.1.4 or earlier.
+    /// [`OperationError::Unavailable`] if the node cannot be reached, and
+    /// [`OperationError::Refused`] if it has other credentials or names than the settings, does not
+    /// allow the request, or runs release 0.1.4 or earlier.
     pub async fn send(
         &self,
         address: &str,
         request: &Request,
     ) -> Result<RemoteAnswers, OperationError> {
         // The same secret may also admit to a cluster of another name, such as one for tests.
-        let description = exchange::describe(&self.endpoint, address, None).await;
-        let description = description.map_err(OperationError::Unavailable)?;
+        let describe = message::Request::Describe { member: None, caller: None };
+        let limit = self.endpoint.limits().handshake_timeout * 2;
+        let asking =
+            exchange::call_with(&self.endpoint, address, &describe, limit, OperationError::Refused);
+        let description = match asking.await {
+            Ok((Response::Description(description), _)) => *description,
+            Err(refusal @ OperationError::Refused(_)) => return Err(refusal),
+            other => return Err(OperationError::Unavailable(exchange::failure(other).to_string())),
+        };
         check_names(&self.settings, description).map_err(OperationError::Refused)?;
 
         let request = message::Request::Admin(request.to_line());

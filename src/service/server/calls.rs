@@ -13,6 +13,7 @@ use crate::runtime::switch::{Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls::{
     APPLICATION, BACKUPS, CENSUS, CONDITIONS, DAMAGE, GOSSIP, LEADERS, REBUILD, REPAIR, ROUTING,
+    SURVEY,
 };
 use crate::service::server::Parts;
 use crate::service::{backups, gossip, routing};
@@ -89,6 +90,9 @@ pub(crate) async fn serve(parts: Arc<Parts>, switch: Switch) {
             }
             (ROUTING, _) => {
                 handlers.spawn(routing::answer_call(Arc::clone(groups), call));
+            }
+            (SURVEY, _) => {
+                handlers.spawn(Arc::clone(&parts.surveyor).answer_call(switch.clone(), call));
             }
             _ => switch.answer(&call, Err(CallKind::NotServed)),
         }

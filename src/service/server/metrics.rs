@@ -46,7 +46,7 @@ fn gauges(report: &HealthReport) -> Page {
     }
 
     for (name, help, value) in [
-        ("paxos_can_stop", "Whether the other voters are a quorum.", report.can_stop),
+        ("paxos_can_stop", "Whether the other voters serve without it.", report.can_stop),
         ("paxos_ready", "Whether the node serves requests.", report.ready),
     ] {
         page.gauge(name, help, u8::from(value));

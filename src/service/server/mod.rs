@@ -53,8 +53,7 @@ impl Parts {
         let leader_tasks = Arc::new(LeaderTasks::new(Arc::clone(&state)));
         let dir = opened.directory.path();
         let backups = Arc::new(Backups::new(Arc::clone(&state), &settings.backup, dir));
-        let surveyor =
-            Surveyor::new(Arc::clone(&state), Arc::clone(&backups), dir, settings.console);
+        let surveyor = Surveyor::new(Arc::clone(&state), Arc::clone(&backups), dir, settings);
 
         Self {
             members: Arc::new(Members::new(Arc::clone(&state), Arc::clone(&disputes), settings)),

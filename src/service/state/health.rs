@@ -111,8 +111,9 @@ impl State {
     pub(crate) fn report(&self) -> HealthReport {
         let phase = self.phase.borrow().clone();
         let mut report = self.report_in(&phase);
-        if let Some(groups) = self.groups.get().and_then(|groups| groups.dependent_groups()) {
-            report.mark_needed_by(&groups);
+        if let Some((need, groups)) = self.groups.get().and_then(|groups| groups.dependent_groups())
+        {
+            report.add_need(need, &groups);
         }
         if let Some(problem) = self.stall().filter(|_| matches!(phase, Phase::Serving)) {
             report.live = false;
@@ -170,7 +171,8 @@ impl State {
             }
             Phase::CatchingUp | Phase::Restoring | Phase::Serving => {
                 let node = self.node().expect("the replica runs in these phases");
-                let mut diagnosis = Diagnosis::of(&node.shared());
+                let network = self.groups.get().map(|groups| groups.network()).unwrap_or_default();
+                let mut diagnosis = Diagnosis::within(&node.shared(), &network);
                 let group_problems =
                     self.groups.get().map(|groups| groups.problems()).unwrap_or_default();
                 let is_explained = group_problems.iter().any(Problem::is_unready);

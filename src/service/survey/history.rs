@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 
 use crate::low_level::host::Host;
 use crate::operations::admin::Activity;
+use crate::types::metrics::histogram::quantile;
 
 pub(super) const SPAN: Duration = Duration::from_secs(600);
 const PERIODS: usize = (SPAN.as_secs() / Activity::PERIOD.as_secs()) as usize;
 
-/// The activity of a host's current groups since they started.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Totals(Activity);
+/// The activity of a host's current groups since they started, and the histogram of their commit times.
+#[derive(Default)]
+pub(super) struct Totals(Activity, Vec<u64>);
 
 impl Totals {
     pub(super) fn of(host: &Host) -> Self {
@@ -25,19 +26,26 @@ impl Totals {
             totals.reads += shared.meters.reads.get();
             totals.elections += shared.published(|published| published.core.elections_won);
         }
-        Self(totals)
+        Self(totals, host.resources().meters.round.counts())
     }
 }
 
 #[derive(Default)]
 pub(super) struct History {
     last: Option<Activity>,
+    last_counts: Vec<u64>,
     periods: VecDeque<Activity>,
 }
 
 impl History {
     /// Ends a period. A total falls when a group leaves the host, which counts as no activity.
-    pub(super) fn record(&mut self, Totals(now): Totals) {
+    pub(super) fn record(&mut self, Totals(now, mut counts): Totals) {
+        let earlier = core::mem::replace(&mut self.last_counts, counts.clone());
+        for (count, earlier) in counts.iter_mut().zip(earlier) {
+            *count = count.saturating_sub(earlier);
+        }
+        let commits: u64 = counts.iter().sum();
+
         let Some(before) = self.last.replace(now) else { return };
         if self.periods.len() == PERIODS {
             self.periods.pop_front();
@@ -51,6 +59,7 @@ impl History {
             reads: now.reads.saturating_sub(before.reads),
             commits: now.commits.saturating_sub(before.commits),
             commit_us: now.commit_us.saturating_sub(before.commit_us),
+            commit_p99_us: (commits > 0).then(|| quantile(&counts, commits, 99) / 1000),
             elections: now.elections.saturating_sub(before.elections),
         });
     }
@@ -76,6 +85,7 @@ pub(super) fn merge<'a>(
             sum.reads = sum.reads.saturating_add(period.reads);
             sum.commits = sum.commits.saturating_add(period.commits);
             sum.commit_us = sum.commit_us.saturating_add(period.commit_us);
+            sum.commit_p99_us = sum.commit_p99_us.max(period.commit_p99_us);
             sum.elections = sum.elections.saturating_add(period.elections);
         }
     }
@@ -87,16 +97,32 @@ pub(super) fn merge<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::metrics::Histogram;
 
     fn proposing(proposed: u64) -> Activity {
         Activity { proposed, ..Activity::default() }
     }
 
     #[test]
+    fn p99_covers_one_period_and_is_absent_without_commits() {
+        let times = Histogram::new(&[]);
+        let mut history = History::default();
+        for millis in [&[0_u64][..], &[1_u64, 9], &[2], &[]] {
+            for time in millis {
+                times.record(time * 1_000_000_u64);
+            }
+            history.record(Totals(Activity::default(), times.counts()));
+        }
+
+        let millis = history.periods.iter().map(|period| Some(period.commit_p99_us? / 1000));
+        assert_eq!(millis.collect::<Vec<_>>(), [Some(9), Some(2), None]);
+    }
+
+    #[test]
     fn history_keeps_the_differences_of_ten_minutes() {
         let mut history = History::default();
         for period in 0..200 {
-            history.record(Totals(proposing(period * period)));
+            history.record(Totals(proposing(period * period), Vec::new()));
         }
 
         let periods = history.periods();

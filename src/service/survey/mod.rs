@@ -1,43 +1,50 @@
 //! Asks all members for their reports, for `paxosctl` and the console.
 //!
-//! This folder owns [`Surveyor`]. It only reads the other parts, and nothing depends on its findings.
+//! This folder owns [`Surveyor`]. It only reads the other parts, and only health depends on its findings.
 
+mod asking;
+mod events;
 mod history;
+mod picture;
+mod reports;
+#[cfg(test)]
+mod tests;
 mod tolerance;
 mod verdict;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, join3};
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_env::fs;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::blocking::spawn_blocking;
-use crate::operations::admin::{
-    Activity, ClusterReport, NodeReport, StatusReport, SurveyedMember, TroubledGroup,
-};
+use crate::operations::admin::{Activity, ClusterReport, NodeReport, SurveyedMember};
 use crate::service::backups::Backups;
-use crate::service::control::exchange;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::admin::AdminForward;
-use crate::service::protocol::message::{Request, Response, is_unknown_request};
-use crate::service::protocol::own_report::{OwnReport, TROUBLED_GROUPS_MAX};
-use crate::service::state::State;
+use crate::service::protocol::own_report::OwnReport;
+use crate::service::state::{Phase, State};
+use crate::service::survey::events::{Events, Sample};
 use crate::service::survey::history::{History, Totals};
+use crate::service::survey::reports::Reply;
+use crate::service::survey::tolerance::Tolerance;
+use crate::settings::Settings;
 use crate::types::capacity::resident_bytes;
 
-/// The time that a member has to answer, so that a survey ends within two seconds.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The longest pause between two looks at the members. A change of leader is noted at once.
+const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Surveyor {
     state: Arc<State>,
     backups: Arc<Backups>,
     dir: PathBuf,
+    cluster_name: Option<String>,
     pub(crate) has_console: bool,
     measured: Mutex<Measured>,
 }
@@ -45,16 +52,11 @@ pub(crate) struct Surveyor {
 #[derive(Default)]
 struct Measured {
     own: History,
+    events: Events,
     disk_free_bytes: Option<u64>,
     memory_bytes: Option<u64>,
     /// The history that each member last sent, and when, so that the charts keep a dead one's share.
     histories: BTreeMap<ReplicaId, (Instant, Vec<Activity>)>,
-}
-
-enum Reply {
-    Report(Box<OwnReport>),
-    EarlierRelease,
-    Silence(String),
 }
 
 impl Surveyor {
@@ -62,9 +64,16 @@ impl Surveyor {
         state: Arc<State>,
         backups: Arc<Backups>,
         dir: &Path,
-        has_console: bool,
+        settings: &Settings,
     ) -> Self {
-        Self { state, backups, dir: dir.to_owned(), has_console, measured: Mutex::default() }
+        Self {
+            state,
+            backups,
+            dir: dir.to_owned(),
+            cluster_name: settings.cluster_name.clone(),
+            has_console: settings.console,
+            measured: Mutex::default(),
+        }
     }
 
     fn measured(&self) -> MutexGuard<'_, Measured> {
@@ -90,115 +99,123 @@ impl Surveyor {
                 sleep(Activity::PERIOD).await;
             }
         };
-        join(activity, resources).await;
+        let members = async {
+            let Ok(node) = self.state.started().await else { return };
+            let Some(groups) = self.state.groups.get() else { return };
+            join(self.keep_observing(node), self.keep_asking_through_neighbours(node, groups))
+                .await;
+        };
+        join3(activity, resources, members).await;
+    }
+
+    async fn keep_observing(&self, node: &AnyReplica) {
+        let mut leadership = node.leadership();
+        loop {
+            self.observe(node);
+            // The channel stays open: `node` holds the sender.
+            let _changed = timeout(SAMPLE_PAUSE, leadership.changed()).await;
+        }
+    }
+
+    fn observe(&self, node: &AnyReplica) {
+        let has_caught_up = matches!(*self.state.phase.borrow(), Phase::Serving);
+        let shared = node.shared();
+        // Locked first, so that samples are recorded in order.
+        let mut measured = self.measured();
+        let sample = shared.published(|published| Sample {
+            own: published.status.replica,
+            leader: published.status.leader,
+            handed_over: published.handed_over,
+            connected: published.status.connected_peers.clone(),
+            membership: published.membership.clone(),
+            has_caught_up,
+        });
+        measured.events.observe(sample, shared.clock.now());
     }
 
     /// Returns this node's report, once its replica runs. Never waits.
     pub(crate) fn own_report(&self) -> Option<Box<OwnReport>> {
         let forward = Box::new(AdminForward(Arc::clone(&self.state)));
-        let status = self.state.node()?.admin_handler(forward).status();
+        let node = self.state.node()?;
+        let status = node.admin_handler(forward).status();
         let health = self.state.report();
         let groups = self.state.groups.get()?;
         let (replicas, leads) = groups.share();
         let troubled_groups = groups.troubled_groups();
+        let of_groups = groups.problems();
+        let can_vote = reports::can_vote(&health, |problem| of_groups.contains(problem));
+        let is_drained = groups.host.is_draining();
 
+        self.observe(node);
         let measured = self.measured();
+        let now = node.shared().clock.now();
         let Measured { disk_free_bytes, memory_bytes, .. } = *measured;
         Some(Box::new(OwnReport {
-            node: NodeReport { status, health, disk_free_bytes, memory_bytes, replicas, leads },
+            node: NodeReport {
+                status,
+                health,
+                disk_free_bytes,
+                memory_bytes,
+                replicas,
+                leads,
+                is_drained,
+            },
             troubled_groups,
             backups: self.backups.age(),
             history: measured.own.periods(),
+            can_vote: Some(can_vote),
+            events: measured.events.seen(now),
+            absences: measured.events.absences(now),
         }))
     }
 
     pub(crate) async fn survey(&self) -> ClusterReport {
-        let Some((node, own)) = self.state.node().zip(self.own_report()) else {
-            return verdict::waiting(&self.state.report());
+        let name = self.cluster_name.clone();
+        let (Some(node), Some(groups), Some(own)) =
+            (self.state.node(), self.state.groups.get(), self.own_report())
+        else {
+            return ClusterReport { name, ..reports::waiting(&self.state.report()) };
         };
         let membership = node.membership();
         let mut members: Vec<_> = membership.members().collect();
         members.sort_by_key(|member| member.id);
 
-        let asked = members.iter().map(|member| self.ask(member, &own.node.status));
+        let switch = &groups.host.resources().switch;
+        let asked = members.iter().map(|member| self.ask(switch, member, &own.node.status));
         let replies = join_all(asked).await;
-        let reports = || {
-            replies.iter().filter_map(|(reply, _)| match reply {
-                Reply::Report(report) => Some(&**report),
-                Reply::EarlierRelease | Reply::Silence(_) => None,
-            })
-        };
+        let reports = replies.iter().filter_map(|(reply, _)| match reply {
+            Reply::Report(report) => Some(&**report),
+            Reply::EarlierRelease | Reply::Silence(_) => None,
+        });
+        let reports: Vec<_> = reports.collect();
 
-        let prefixes = reports().map(|report| report.node.status.committed);
+        let prefixes = reports.iter().map(|report| report.node.status.committed);
         let committed = prefixes.max().unwrap_or_default();
         let describe = |(member, reply)| surveyed(member, reply, node, &membership, committed);
-        let mut report = ClusterReport {
+        let mut cluster = ClusterReport {
+            name,
             cluster: Some(own.node.status.cluster),
             replica: Some(own.node.status.replica),
             members: members.iter().copied().zip(&replies).map(describe).collect(),
-            troubled_groups: merge_troubled_groups(reports()),
-            backups: reports()
+            backups: reports
+                .iter()
                 .filter_map(|report| report.backups)
                 .min_by_key(|backups| backups.age.unwrap_or(Duration::MAX)),
-            history: self.merge_histories(reports()),
-            ..verdict::waiting(&own.node.health)
+            history: self.merge_histories(reports.iter().copied()),
+            events: events::merge(reports.iter().flat_map(|report| &report.events)),
+            ..reports::waiting(&own.node.health)
         };
-        self.count_tolerance(&mut report, &membership);
-        verdict::judge(report)
-    }
 
-    /// Returns a member's reply, and the round trip to it.
-    async fn ask(&self, member: &Member, own: &StatusReport) -> (Reply, Option<Duration>) {
-        if member.id == own.replica {
-            let stopping = Reply::Silence("it is stopping".to_owned());
-            return (self.own_report().map_or(stopping, Reply::Report), None);
-        }
-
-        let address = member.addresses.first().map_or("", String::as_str);
-        let mut round_trip = None;
-        let reply = timeout(ANSWER_TIMEOUT, self.exchange(address, &mut round_trip)).await;
-        let reply = match reply.unwrap_or_else(|_| Err(format!("no answer in {ANSWER_TIMEOUT:?}")))
-        {
-            Ok(Reply::Report(report))
-                if (report.node.status.cluster, report.node.status.replica)
-                    != (own.cluster, member.id) =>
-            {
-                let StatusReport { replica, cluster, .. } = report.node.status;
-                Reply::Silence(format!("{replica} of cluster {cluster} has its address"))
-            }
-            Ok(reply) => reply,
-            Err(reason) => Reply::Silence(reason),
-        };
-        let round_trip = round_trip.filter(|_| !matches!(reply, Reply::Silence(_)));
-        (reply, round_trip)
-    }
-
-    async fn exchange(
-        &self,
-        address: &str,
-        round_trip: &mut Option<Duration>,
-    ) -> Result<Reply, String> {
-        let connected = self.state.endpoint.connect(address).await;
-        let mut link = connected.map_err(|error| error.to_string())?;
-
-        let began = Instant::now();
-        exchange::write(&mut *link, &Request::Report).await.map_err(|error| error.to_string())?;
-        let mut response = exchange::read(&mut *link).await;
-        *round_trip = Some(began.elapsed());
-        if matches!(response, Ok(Response::Accepted)) {
-            response = exchange::read(&mut *link).await;
-        }
-
-        match response.map_err(|error| error.to_string())? {
-            Response::Report(report) => Ok(Reply::Report(report)),
-            Response::Failed(error) if is_unknown_request(&error) => Ok(Reply::EarlierRelease),
-            Response::Failed(error) => Err(error.to_string()),
-            other @ (Response::Description(_)
-            | Response::Accepted
-            | Response::Changed(_)
-            | Response::Transferred(_)
-            | Response::Gossip(_)) => Err(exchange::failure(Ok(other)).to_string()),
-        }
+        let links = reports::add_links(&mut cluster.members, &reports, &switch.links());
+        let up = reports::voting(&cluster.members, &reports);
+        let unknown = reports::select(&cluster.members, |member| member.report.is_none());
+        let mut tolerance = Tolerance::of(&membership, &links, &up, &unknown);
+        groups.for_each_membership(|membership| {
+            cluster.groups += 1;
+            tolerance = tolerance.min(Tolerance::of(membership, &links, &up, &unknown));
+        });
+        reports::conclude(&mut cluster, &reports, &links, tolerance);
+        cluster
     }
 
     fn merge_histories<'a>(&self, reports: impl Iterator<Item = &'a OwnReport>) -> Vec<Activity> {
@@ -212,27 +229,6 @@ impl Surveyor {
         history::merge(
             histories.values().map(|(received, periods)| (now - *received, &periods[..])),
         )
-    }
-
-    /// Sets the number of groups, and the failures that all of them survive.
-    fn count_tolerance(&self, report: &mut ClusterReport, hosts: &Membership) {
-        let up = report.members.iter().filter(|member| verdict::can_vote(member));
-        let up: Vec<_> = up.map(|member| member.id).collect();
-
-        report.tolerates = tolerance::failures_survived(hosts, &up);
-        if let Some(groups) = self.state.groups.get() {
-            groups.for_each_membership(|membership| {
-                report.groups += 1;
-                report.tolerates =
-                    report.tolerates.min(tolerance::failures_survived(membership, &up));
-            });
-        }
-
-        // A member knows of single replicas that are behind or stopped.
-        let mut reports = report.members.iter().filter_map(|member| member.report.as_ref());
-        if reports.any(|report| report.health.live && !report.health.can_stop) {
-            report.tolerates = report.tolerates.min(Some(0));
-        }
     }
 }
 
@@ -269,18 +265,7 @@ fn surveyed(
         behind: applied.map(|applied| committed.max(applied).distance_from(applied)),
         known: report.map(|report| report.status.known).or(level.map(Into::into)),
         report: report.cloned().map(Box::new),
+        links: Vec::new(),
+        absence: None,
     }
-}
-
-/// Lists each group once, with the worst problem that a host reports for it.
-fn merge_troubled_groups<'a>(reports: impl Iterator<Item = &'a OwnReport>) -> Vec<TroubledGroup> {
-    let mut groups: Vec<_> = reports.flat_map(|report| report.troubled_groups.clone()).collect();
-    groups.sort_by_key(|troubled| {
-        (!troubled.is_unavailable, troubled.problem == "groups_under_replicated", troubled.group)
-    });
-
-    let mut listed = BTreeSet::new();
-    groups.retain(|troubled| listed.insert(troubled.group));
-    groups.truncate(TROUBLED_GROUPS_MAX);
-    groups
 }

@@ -1,114 +1,113 @@
-//! Decides from the members' reports whether the cluster is healthy, without I/O.
+//! Decides from the facts of a survey whether the cluster is healthy, without I/O.
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::output::Role;
 
-use crate::base::problem::Problem;
-use crate::operations::admin::{ClusterReport, ClusterState, HealthReport, SurveyedMember};
+use crate::base::links::Links;
+use crate::operations::admin::ClusterState;
+use crate::service::survey::picture::cut_from;
+use crate::service::survey::tolerance::Tolerance;
 
-/// The problems with which a quorum cannot rely on a member.
-const DISABLING_PROBLEMS: [&str; 7] =
-    ["stopped", "stopping", "disk_full", "disk_stalled", "driver_stuck", "log_repair", "behind"];
+/// The most broken links that a summary names.
+const NAMED_LINKS_MAX: usize = 5;
 
-/// Returns the report of a node that has no replica.
-pub(super) fn waiting(health: &HealthReport) -> ClusterReport {
-    let (state, summary) = match health.problems.first().filter(|_| health.live) {
-        Some(problem) => (ClusterState::Waiting, problem.to_string()),
-        None => (ClusterState::Unavailable, "this node has stopped".to_owned()),
-    };
+/// The condition of the groups beside group 0.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum OtherGroups {
+    None,
+    Whole,
+    Troubled,
+    Unavailable,
+}
 
-    ClusterReport {
-        cluster: None,
-        replica: None,
-        state,
-        summary,
-        leader: None,
-        tolerates: None,
-        members: Vec::new(),
-        groups: 0,
-        troubled_groups: Vec::new(),
-        backups: None,
-        history: Vec::new(),
+pub(super) struct Facts<'a> {
+    pub(super) links: &'a Links,
+    /// Each member is in one of these three lists.
+    pub(super) ready: Vec<ReplicaId>,
+    pub(super) unready: Vec<ReplicaId>,
+    pub(super) silent: Vec<ReplicaId>,
+    pub(super) has_leader: bool,
+    pub(super) has_warnings: bool,
+    pub(super) tolerance: Tolerance,
+    pub(super) groups: OtherGroups,
+}
+
+impl Facts<'_> {
+    /// Returns whether the verdict depends on members or links that the survey has not seen.
+    pub(super) fn is_uncertain(&self) -> bool {
+        let runs = |member: &ReplicaId| {
+            let mut answered = self.ready.iter().chain(&self.unready);
+            answered.any(|other| self.links.works(*member, *other) == Some(true))
+        };
+        let may_have_leader = self.tolerance.at_best.is_some() && self.silent.iter().any(runs);
+        self.tolerance.at_worst != self.tolerance.at_best || !self.has_leader && may_have_leader
+    }
+
+    /// Returns the state and its reason.
+    pub(super) fn judge(&self) -> (ClusterState, String) {
+        let mut findings = Vec::from_iter(self.outage().map(str::to_owned));
+        findings.extend(names(&self.silent).map(|names| format!("no answer from {names}")));
+        findings.extend(self.broken_links());
+        findings.extend(names(&self.unready).map(|names| format!("not ready: {names}")));
+        if findings.is_empty() && self.groups == OtherGroups::Troubled {
+            findings.push("some groups need attention".to_owned());
+        }
+
+        if self.outage().is_some() {
+            (ClusterState::Unavailable, findings.join("; "))
+        } else if findings.is_empty() {
+            (ClusterState::Healthy, self.all_ready())
+        } else {
+            (ClusterState::Degraded, findings.join("; "))
+        }
+    }
+
+    fn outage(&self) -> Option<&'static str> {
+        let has_quorum = self.tolerance.failures.is_some();
+        Some(match (self.has_leader, has_quorum) {
+            (_, false) if self.is_uncertain() => {
+                "this node finds no quorum, and cannot tell whether the others have one"
+            }
+            (false, true) if self.is_uncertain() => {
+                "this node finds no leader, and cannot tell whether the others have one"
+            }
+            (false, true) => "there is no leader",
+            (true, false) if self.groups != OtherGroups::None => "some groups have no quorum",
+            (_, false) => "the cluster has no quorum",
+            (true, true) if self.groups == OtherGroups::Unavailable => "some groups have no quorum",
+            (true, true) if self.ready.is_empty() => "no member serves",
+            (true, true) => return None,
+        })
+    }
+
+    /// Names the broken links between members that have answered.
+    fn broken_links(&self) -> Option<String> {
+        let mut answered = [&self.ready[..], &self.unready].concat();
+        answered.sort_unstable();
+
+        let mut pairs = Vec::new();
+        for (index, one) in answered.iter().enumerate() {
+            let others = cut_from(self.links, *one, &answered[index..]).into_iter();
+            pairs.extend(others.map(|other| format!("{} and {}", one.number(), other.number())));
+        }
+        match pairs.len() {
+            0 => None,
+            1..=NAMED_LINKS_MAX => Some(format!("no link between replicas {}", pairs.join(", "))),
+            count => Some(format!("{count} links are broken")),
+        }
+    }
+
+    fn all_ready(&self) -> String {
+        let warnings = if self.has_warnings { ", with warnings" } else { "" };
+        match self.ready.len() {
+            1 => format!("the only member is ready{warnings}"),
+            count => format!("all {count} members are ready{warnings}"),
+        }
     }
 }
 
-/// Returns whether a member counts toward a quorum.
-pub(super) fn can_vote(member: &SurveyedMember) -> bool {
-    let Some(report) = &member.report else { return member.is_connected };
-    !report.health.problems.iter().any(is_disabling)
-}
-
-/// A problem whose cause names groups leaves the host's other votes intact, unless it is the disk's.
-fn is_disabling(problem: &Problem) -> bool {
-    let is_of_host = !problem.cause.starts_with("group") || problem.name.starts_with("disk");
-    problem.is_unready() && is_of_host && DISABLING_PROBLEMS.contains(&problem.name.as_str())
-}
-
-/// Fills in the leader, the state and the summary.
-pub(super) fn judge(mut report: ClusterReport) -> ClusterReport {
-    report.leader = leader(&report.members);
-    let silent = names(&report, |member| member.silence.is_some());
-    let unready = names(&report, |member| member.silence.is_none() && !member.is_ready());
-
-    let mut findings = Vec::new();
-    findings.extend(silent.map(|names| format!("no answer from {names}")));
-    findings.extend(unready.map(|names| format!("not ready: {names}")));
-    if findings.is_empty() && !report.troubled_groups.is_empty() {
-        findings.push("some groups need attention".to_owned());
-    }
-
-    let has_lost_group = report.troubled_groups.iter().any(|group| group.is_unavailable);
-    let outage = match (report.leader, report.tolerates) {
-        (None, Some(_)) => Some("there is no leader"),
-        (Some(_), tolerates) if report.groups > 0 && (tolerates.is_none() || has_lost_group) => {
-            Some("some groups have no quorum")
-        }
-        (_, None) => Some("the cluster has no quorum"),
-        (Some(_), Some(_)) if !report.members.iter().any(SurveyedMember::is_ready) => {
-            Some("no member serves")
-        }
-        (Some(_), Some(_)) => None,
-    };
-
-    (report.state, report.summary) = if let Some(outage) = outage {
-        findings.insert(0, outage.to_owned());
-        (ClusterState::Unavailable, findings.join("; "))
-    } else if findings.is_empty() {
-        (ClusterState::Healthy, all_ready(&report.members))
-    } else {
-        (ClusterState::Degraded, findings.join("; "))
-    };
-    report
-}
-
-/// Returns the leader with the highest ballot, unless it is down or denies it.
-fn leader(members: &[SurveyedMember]) -> Option<ReplicaId> {
-    let statuses = members.iter().filter_map(|member| Some(&member.report.as_ref()?.status));
-    let running = statuses.filter(|status| status.stopped.is_none());
-    let leader = running.filter_map(|status| status.ballot).max()?.leader();
-
-    let member = members.iter().find(|member| member.id == leader)?;
-    let leads = match &member.report {
-        Some(report) => report.status.role == Role::Leader && report.status.stopped.is_none(),
-        None => member.is_connected,
-    };
-    leads.then_some(leader)
-}
-
-/// Names the selected members, if there are any.
-fn names(report: &ClusterReport, is_selected: fn(&SurveyedMember) -> bool) -> Option<String> {
-    let selected = report.members.iter().filter(|member| is_selected(member));
-    let numbers: Vec<_> = selected.map(|member| member.id.number().to_string()).collect();
+/// Names the members, if there are any.
+fn names(members: &[ReplicaId]) -> Option<String> {
+    let numbers: Vec<_> = members.iter().map(|id| id.number().to_string()).collect();
     let noun = if numbers.len() == 1 { "replica" } else { "replicas" };
     (!numbers.is_empty()).then(|| format!("{noun} {}", numbers.join(", ")))
-}
-
-fn all_ready(members: &[SurveyedMember]) -> String {
-    let mut reports = members.iter().filter_map(|member| member.report.as_ref());
-    let has_warnings = reports.any(|report| !report.health.problems.is_empty());
-    let warnings = if has_warnings { ", with warnings" } else { "" };
-    match members.len() {
-        1 => format!("the only member is ready{warnings}"),
-        count => format!("all {count} members are ready{warnings}"),
-    }
 }

@@ -74,9 +74,13 @@ impl Histogram {
         counts.collect()
     }
 
+    /// Returns the number of values in each bucket.
+    pub(crate) fn counts(&self) -> Vec<u64> {
+        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect()
+    }
+
     pub(crate) fn snapshot(&self) -> Distribution {
-        let counts: Vec<u64> =
-            self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
+        let counts = self.counts();
         let max = self.max.load(Ordering::Relaxed);
         let count: u64 = counts.iter().sum();
         Distribution {
@@ -114,7 +118,7 @@ pub(crate) fn bucket_end(bucket: usize, part_bits: u32) -> u64 {
     (((parts + bucket % parts + 1) as u64) << low) - 1
 }
 
-fn quantile(counts: &[u64], count: u64, percent: u64) -> u64 {
+pub(crate) fn quantile(counts: &[u64], count: u64, percent: u64) -> u64 {
     let rank = (count * percent).div_ceil(100);
     let mut seen = 0;
     for (bucket, count) in counts.iter().enumerate() {

@@ -58,10 +58,13 @@ fn open_page_reports_the_death_of_the_leader_and_then_the_recovery() {
         &format!("No answer from replica {id}"),
         "No further failure",
         "Remedy",
+        &format!("Replica {id}: no answer"),
+        "Unreachable for",
+        &format!("Replica {id} stopped or was unreachable"),
     ]);
 
     nodes[usize::from(leader) - 1] = site.start(leader);
-    wait_for_texts(&["Healthy", "1 failure", "3 of 3", "Leader changes"]);
+    wait_for_texts(&["Healthy", "1 failure", "3 of 3", "Leader changes", "p99", "up for"]);
 
     nodes[usize::from(viewed) - 1].kill();
     wait_for_texts(&["This node does not answer, so the page is"]);

@@ -5,18 +5,23 @@
 /**
  * The fields that the page uses. `paxos::admin::ClusterReport` describes them.
  * @typedef {{name: string, severity: string, cause: string, remedy: string}} Problem
- * @typedef {{role: string, release: string, connected: number[], room: string, stopped: ?string}} Status
+ * @typedef {{role: string, release: string, uptime_ms: number, room: string, stopped: ?string}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,
- *   memory_bytes: ?number, replicas: number, leads: number}} NodeReport
+ *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean}} NodeReport
+ * @typedef {{to: number, works: boolean, round_trip_us: ?number}} Link
  * @typedef {{id: number, address: string, is_voter: boolean, is_connected: boolean,
  *   is_earlier_release: boolean, silence: ?string, round_trip_us: ?number, behind: ?number,
- *   known: ?{machine: number}, report: ?NodeReport}} Member
+ *   known: ?{machine: number}, report: ?NodeReport, links: Link[],
+ *   absence: ?{duration_ms: number, is_lower_bound: boolean}}} Member
  * @typedef {{group: number, kind: string, voters: number[], is_unavailable: boolean, problem: string}} Group
  * @typedef {{proposed: number, applied: number, reads: number, commits: number, commit_us: number,
- *   elections: number}} Activity
+ *   commit_p99_us?: number, elections: number}} Activity
+ * @typedef {{age_ms: number, what: string, cause: ?string}} ClusterEvent
  * @typedef {{cluster: ?string, replica: ?number, state: string, summary: string, leader: ?number,
  *   tolerates: ?number, members: Member[], groups: number, troubled_groups: Group[],
- *   backups: ?{interval_ms: number, age_ms: ?number}, history: Activity[]}} Survey
+ *   backups: ?{interval_ms: number, age_ms: ?number}, history: Activity[], name: ?string,
+ *   is_uncertain: boolean, events: ClusterEvent[]}} Survey
+ * @typedef {{ids: number[], problem: Problem}} Card
  * @typedef {{text: string, note?: string, tone?: string}} Value
  */
 
@@ -41,7 +46,17 @@ const GROUP_PROBLEMS = {
   group_no_leader: "no leader",
 };
 
+/** What a member reports when it misses another one, and when it has no link to that. */
+const SHORTFALLS = ["members_missing", "groups_under_replicated"];
+const CONSEQUENCES = [...SHORTFALLS, "groups_unavailable", "hosts_dead", "no_leader", "group_no_leader"];
+/** With these, a member is missed although its links work. */
+const ABSENCES = ["stopped", "stopping", "disk_full", "disk_stalled", "driver_stuck", "log_repair", "behind", "catching_up"];
+/** A member is the slow one if its best link takes this many times as long as the best of all. */
+const SLOWER = 4;
+
 let surveyedAt = performance.now();
+let hasFailed = false;
+let shown = { state: "", cluster: "Cluster" };
 
 /** @param {string} id */
 function byId(id) {
@@ -113,10 +128,11 @@ function isUp(member) {
 }
 
 /** @param {Survey} survey @returns {Value} */
-function tolerance({ tolerates, members }) {
-  if (tolerates === null) return { text: "Quorum lost", tone: "bad" };
-  if (tolerates > 0) return { text: count(tolerates, "failure") };
-  return { text: "No further failure", tone: members.length > 1 ? "warning" : undefined };
+function tolerance({ tolerates, members, is_uncertain }) {
+  if (tolerates === null) return { text: is_uncertain ? "No quorum in reach" : "Quorum lost", tone: "bad" };
+  const note = is_uncertain ? "as far as this node can tell" : undefined;
+  if (tolerates > 0) return { text: count(tolerates, "failure"), note };
+  return { text: "No further failure", note, tone: members.length > 1 ? "warning" : undefined };
 }
 
 /** @param {Survey} survey @returns {Value} */
@@ -143,21 +159,84 @@ function facts(survey) {
   return values.map(([name, value]) => element("div", [element("dt", [name]), valueElement("dd", value)]));
 }
 
-/** Lists each problem once, with the members that have it. @param {Survey} survey */
-function problems({ members }) {
-  /** @type {Map<string, {problem: Problem, ids: number[]}>} */
-  const merged = new Map();
-  for (const { id, silence, report } of members) {
-    const remedy = "start it or check its network. If it is gone for good, replace it";
-    const silent = { name: "no_answer", severity: "unready", cause: silence ?? "", remedy };
-    for (const problem of silence === null ? (report?.health.problems ?? []) : [silent]) {
-      const key = JSON.stringify(problem);
-      merged.set(key, { problem, ids: [...(merged.get(key)?.ids ?? []), id] });
+/** @param {Member} member */
+function downtime({ absence }) {
+  return absence ? `for ${absence.is_lower_bound ? "at least " : ""}${formatAge(absence.duration_ms)}` : undefined;
+}
+
+/** @param {Member} member */
+function cutFrom({ links }) {
+  return links.filter((link) => !link.works).map((link) => link.to);
+}
+
+/** A member can be replaced only while there is a quorum. @param {Member} member @param {Survey} survey */
+function remedyForSilence({ links }, { leader, tolerates, troubled_groups }) {
+  if (links.some((link) => link.works)) return "it still has links, so check its load and its log";
+  const first = "start it or check its network";
+  if (leader === null && tolerates !== null) return first;
+  if (leader === null) return `${first}. Only if a majority is gone for good, see \`paxosctl recover\``;
+  const hasLostGroup = troubled_groups.some((group) => group.is_unavailable);
+  return `${first}. If it is gone for good, ${hasLostGroup ? "see `paxosctl recover-groups`" : "replace it"}`;
+}
+
+/** Blames the member with the most broken links, or both ends of a single one. @param {Member[]} answered */
+function linkCards(answered) {
+  /** @type {Card[]} */
+  const cards = [];
+  const left = new Set(answered.map((member) => member.id));
+  for (const member of [...answered].sort((a, b) => cutFrom(b).length - cutFrom(a).length)) {
+    left.delete(member.id);
+    const others = cutFrom(member).filter((id) => left.has(id));
+    if (others.length === 0) continue;
+
+    const cause = `replica ${member.id} runs, but has no link to ${others.map((id) => `replica ${id}`).join(" or ")}`;
+    const remedy = "check the firewall and the routes between them, in both directions";
+    const ids = others.length === 1 ? [member.id, ...others] : [member.id];
+    cards.push({ ids, problem: { name: "no_link", severity: "warning", cause, remedy } });
+  }
+  return cards;
+}
+
+/** Returns the members that are far from all others. @param {Member[]} members */
+function distant(members) {
+  const nearest = members.map(({ links }) => Math.min(...links.map((link) => link.round_trip_us ?? Infinity)));
+  const measured = nearest.filter(Number.isFinite);
+  const limit = Math.max(Math.min(...measured) * SLOWER, Math.max(...measured) / SLOWER);
+  return members.filter((_, index) => Number.isFinite(nearest[index]) && nearest[index] > limit).map(({ id }) => id);
+}
+
+/** Returns one card for each cause, without the problems that only follow from it. @param {Survey} survey */
+function causes(survey) {
+  const { members } = survey;
+  const cards = linkCards(members.filter((member) => member.silence === null));
+  const own = (/** @type {Member} */ { report }) => report?.health.problems ?? [];
+  const isAbsent = (/** @type {Member} */ member) => own(member).some(({ name }) => ABSENCES.includes(name));
+  const far = distant(members);
+
+  for (const member of members) {
+    if (member.silence !== null) {
+      const cause = member.absence ? `unreachable ${downtime(member)}: ${member.silence}` : member.silence;
+      const remedy = remedyForSilence(member, survey);
+      cards.push({ ids: [member.id], problem: { name: "no_answer", severity: "unready", cause, remedy } });
+    }
+
+    const explained = cutFrom(member).length > 0 ? CONSEQUENCES : members.some(isAbsent) ? SHORTFALLS : [];
+    for (const problem of own(member).filter(({ name }) => !explained.includes(name))) {
+      const isSlowness = problem.name === "slow_network";
+      const ids = isSlowness && far.length > 0 ? far : [member.id];
+      const key = (/** @type {Problem} */ of) => (isSlowness ? of.name : JSON.stringify(of));
+      const known = cards.find((card) => key(card.problem) === key(problem));
+      if (!known) cards.push({ ids, problem });
+      else Object.assign(known, { ids: [...new Set([...known.ids, ...ids])] }, far.includes(member.id) ? {} : { problem });
     }
   }
+  return cards;
+}
 
+/** @param {Survey} survey */
+function problems(survey) {
   const isWarning = (/** @type {Problem} */ problem) => Number(problem.severity !== "unready");
-  const sorted = [...merged.values()].sort((a, b) => isWarning(a.problem) - isWarning(b.problem));
+  const sorted = causes(survey).sort((a, b) => isWarning(a.problem) - isWarning(b.problem));
   return sorted.map(({ problem, ids }) => {
     const title = `${ids.length === 1 ? "Replica" : "Replicas"} ${ids.join(", ")}: ${problem.name.replaceAll("_", " ")}`;
     const cause = element("p", [element("strong", [title]), element("br", []), capitalize(problem.cause)]);
@@ -187,10 +266,10 @@ function condition({ silence, report, is_connected }) {
   return report.health.ready ? { text: "Ready", tone: "good" } : { text: "Not ready", tone: "bad" };
 }
 
-/** @param {Member} member @param {Survey} survey @returns {Value} */
-function links({ id, report }, { members }) {
-  if (!report || members.length === 1) return UNKNOWN;
-  const missing = members.map((other) => other.id).filter((other) => other !== id && !report.status.connected.includes(other));
+/** @param {Member} member @returns {Value} */
+function links(member) {
+  if (member.links.length === 0) return UNKNOWN;
+  const missing = cutFrom(member);
   return missing.length === 0 ? { text: "All up" } : { text: `No link to ${missing.join(", ")}`, tone: "warning" };
 }
 
@@ -203,9 +282,9 @@ function memberRow(member, survey) {
 
   return [
     { text: `Replica ${id}`, note: address },
-    condition(member),
-    { text: role },
-    links(member, survey),
+    { ...condition(member), note: report ? `up for ${formatAge(report.status.uptime_ms)}` : downtime(member) },
+    report?.is_drained ? { text: role, note: "drained", tone: "warning" } : { text: role },
+    links(member),
     ...(survey.groups > 0 ? [share] : []),
     behind === null ? UNKNOWN : { text: count(behind, "slot") },
     round_trip_us === null ? UNKNOWN : { text: `${formatNumber(round_trip_us / 1000)} ms` },
@@ -222,22 +301,54 @@ function groupRow({ group, kind, voters, is_unavailable, problem }) {
   return [{ text: String(group) }, { text: kind }, state, { text: voters.join(", ") }];
 }
 
-/** Draws one bar for each period. @param {string} title @param {number[]} values @param {string} headline @param {string} note */
-function chart(title, values, headline, note) {
-  const namespace = "http://www.w3.org/2000/svg";
-  const highest = Math.max(...values) || 1;
-  const bars = values.map((value, index) => `M${PERIODS - values.length + index} 1h1v${-value / highest}h-1z`);
+/** @param {ClusterEvent} event @returns {Value[]} */
+function eventRow({ age_ms, what, cause }) {
+  return [{ text: `${formatAge(age_ms)} ago` }, { text: capitalize(what) }, cause ? { text: capitalize(cause) } : UNKNOWN];
+}
 
-  const path = document.createElementNS(namespace, "path");
-  path.setAttribute("d", bars.join(""));
+/** Labels the start, the middle and the end of the charts, by the viewer's clock. */
+function timeAxis() {
+  const labels = [PERIODS, PERIODS / 2, 0].map((periods) => {
+    const time = new Date(Date.now() - periods * PERIOD_SECONDS * 1000);
+    return element("span", [time.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" })]);
+  });
+  return element("small", labels, "axis");
+}
+
+/**
+ * Draws one bar for each period that has a value. The last series is in front.
+ * @param {string} title @param {(?number)[][]} series @param {string} headline @param {string} note
+ */
+function chart(title, series, headline, note) {
+  const namespace = "http://www.w3.org/2000/svg";
+  const highest = Math.max(...series.flat().map(Number)) || 1;
+  const paths = series.map((values, layer) => {
+    const first = PERIODS - values.length;
+    const bars = values.map((value, index) => (value === null ? "" : `M${first + index} 1h1v${-value / highest}h-1z`));
+    const path = document.createElementNS(namespace, "path");
+    path.setAttribute("d", bars.join(""));
+    path.classList.toggle("behind", layer < series.length - 1);
+    return path;
+  });
+
   const drawing = document.createElementNS(namespace, "svg");
   drawing.setAttribute("viewBox", `0 0 ${PERIODS} 1`);
   drawing.setAttribute("preserveAspectRatio", "none");
   drawing.setAttribute("aria-hidden", "true");
-  drawing.append(path);
+  drawing.append(...paths);
 
   const caption = element("figcaption", [element("span", [title]), element("b", [headline])]);
-  return element("figure", [caption, drawing, element("small", [note])]);
+  return element("figure", [caption, drawing, timeAxis(), element("small", [note])]);
+}
+
+/** A period without commits has no commit time. @param {Activity[]} history */
+function commitChart(history) {
+  const means = history.map(({ commits, commit_us }) => (commits > 0 ? commit_us / commits : null));
+  const tails = history.map((period) => period.commit_p99_us ?? null);
+  const time = (/** @type {number | null | undefined} */ micros) =>
+    micros ? `${(micros / 1000).toLocaleString("en", { maximumSignificantDigits: 2 })} ms` : UNKNOWN.text;
+  const note = `p99 (pale): ${time(tails.at(-1))}, highest ${time(Math.max(...tails.map(Number)))}`;
+  return chart("Mean commit time", [tails, means], time(means.at(-1)), note);
 }
 
 /** @param {Survey} survey */
@@ -248,7 +359,7 @@ function charts({ history, groups }) {
   const gauge = (title, unit, measure) => {
     const values = history.map(measure);
     const newest = values[values.length - 1];
-    return chart(title, values, `${formatNumber(newest)}${unit}`, `Highest: ${formatNumber(Math.max(...values))}${unit}`);
+    return chart(title, [values], `${formatNumber(newest)}${unit}`, `Highest: ${formatNumber(Math.max(...values))}${unit}`);
   };
   const elections = history.map((period) => period.elections);
   const total = elections.reduce((sum, won) => sum + won, 0);
@@ -257,15 +368,16 @@ function charts({ history, groups }) {
   return [
     gauge("Writes", "/s", (period) => Math.max(period.proposed, period.applied) / PERIOD_SECONDS),
     gauge("Reads", "/s", (period) => period.reads / PERIOD_SECONDS),
-    gauge("Mean commit time", " ms", (period) => period.commit_us / 1000 / (period.commits || 1)),
-    chart("Leader changes", elections, formatNumber(total), groups > 0 ? "In all groups" : "Elections and transfers"),
+    commitChart(history),
+    chart("Leader changes", [elections], formatNumber(total), groups > 0 ? "In all groups" : "Elections and transfers"),
   ];
 }
 
 /** @param {Survey} survey */
 function show(survey) {
   const state = STATES[survey.state] ?? STATES.degraded;
-  document.title = `${state.text} \u2013 cluster`;
+  shown = { state: state.text, cluster: survey.name ?? `Cluster ${survey.cluster?.slice(0, 8) ?? ""}`.trim() };
+  fill("name", [shown.cluster]);
   byId("verdict").className = state.tone ?? "";
   fill("state", [state.text]);
   fill("summary", [`${capitalize(survey.summary)}.`]);
@@ -278,12 +390,18 @@ function show(survey) {
   fill("members", table(labels, survey.members.map((member) => memberRow(member, survey))));
   fill("groups", table(["Group", "Kind", "Problem", "Voters"], survey.troubled_groups.map(groupRow)));
   fill("charts", charts(survey));
+  fill("events", table(["When", "Event", "Cause"], survey.events.map(eventRow)));
 }
 
 function showStaleness() {
   const age = performance.now() - surveyedAt;
+  // A browser may run a hidden tab's timers only once a minute, so age alone does not show a failure.
+  const isStale = age >= STALE_MS && (hasFailed || !document.hidden);
+  const state = isStale ? `Stale for ${formatAge(age)}` : shown.state;
+  if (state) document.title = `${state} \u2013 ${shown.cluster}`;
+
   const banner = byId("stale");
-  banner.hidden = age < STALE_MS || document.hidden;
+  banner.hidden = !isStale;
   if (!banner.hidden) {
     banner.textContent = `This node does not answer, so the page is ${formatAge(age)} old. Try another member.`;
   }
@@ -295,8 +413,9 @@ async function refresh() {
     const { age_ms, survey } = await response.json();
     show(survey);
     surveyedAt = performance.now() - age_ms;
+    hasFailed = false;
   } catch {
-    // The banner says so once the data is old.
+    hasFailed = true;
   }
 
   showStaleness();

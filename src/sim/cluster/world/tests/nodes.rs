@@ -8,7 +8,7 @@ use crate::sim::cluster::world::{Machine, SimCarrier, Task, World, WorldOptions}
 use crate::{App, Context, GroupId, Kinds, Settings};
 
 #[derive(Default, Deserialize, Serialize)]
-struct Counter(u64);
+pub(super) struct Counter(u64);
 
 impl App for Counter {
     type Command = u64;

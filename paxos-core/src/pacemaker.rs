@@ -96,6 +96,8 @@ struct PeerState {
 pub(crate) struct Pacemaker {
     heartbeat_interval: Duration,
     election_timeout: Duration,
+    /// Replaces the election timeout in [`Pacemaker::vouches_for`].
+    vouching_timeout: Option<Duration>,
     election_jitter: Duration,
     retransmit_interval: Duration,
     fetch_timeout: Duration,
@@ -126,9 +128,9 @@ pub(crate) struct Pacemaker {
     deferred: bool,
     /// Automatic leadership transfers in quick succession.
     yields: u32,
-    /// The time of the last automatic transfer, and the earliest time for the next.
+    /// The time of the last automatic transfer, and the start of the wait for the next.
     yielded_at: Option<Time>,
-    yield_at: Time,
+    yield_from: Time,
     random: u64,
     leases: Leases,
 }
@@ -145,6 +147,7 @@ impl Pacemaker {
         let mut pacemaker = Self {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout: config.election_timeout,
+            vouching_timeout: None,
             election_jitter: config.election_jitter,
             retransmit_interval: config.retransmit_interval,
             fetch_timeout: config.fetch_timeout,
@@ -166,7 +169,7 @@ impl Pacemaker {
             deferred: false,
             yields: 0,
             yielded_at: None,
-            yield_at: now,
+            yield_from: now,
             random: seed,
             leases: Leases::new(history.longest_lease(), now),
         };
@@ -314,31 +317,31 @@ impl Pacemaker {
     }
 
     /// Returns the time that a leader waits before an automatic transfer.
-    fn yield_after(&self) -> Duration {
-        let first = self.election_timeout * YIELD_AFTER;
+    fn yield_after(&self, timeout: Duration) -> Duration {
+        let first = timeout.max(self.election_timeout) * YIELD_AFTER;
         Backoff::with_doublings(first, YIELDS_MAX).pause_after(self.yields)
     }
 
     /// Schedules the first automatic transfer of a new leader. Resets the backoff unless the last
     /// transfer was recent.
     pub(crate) fn begin_leadership(&mut self, now: Time) {
-        let long_ago = now.before(self.yield_after() * 2);
+        let long_ago = now.before(self.yield_after(self.longest_timeout(self.peers.iter())) * 2);
         if self.yielded_at.is_none_or(|at| at < long_ago) {
             self.yields = 0;
         }
-        self.yield_at = now.after(self.yield_after());
+        self.yield_from = now;
     }
 
     /// Returns whether an automatic transfer may start. Rule E11.
-    pub(crate) fn may_yield(&self, now: Time) -> bool {
-        self.yield_at <= now
+    pub(crate) fn may_yield(&self, to: ReplicaId, now: Time) -> bool {
+        self.yield_from.after(self.yield_after(self.timeout_for(to))) <= now
     }
 
     /// Records an automatic transfer and doubles the wait for the next, whether or not it succeeds.
     pub(crate) fn note_yield(&mut self, now: Time) {
         self.yielded_at = Some(now);
         self.yields = self.yields.saturating_add(1);
-        self.yield_at = now.after(self.yield_after());
+        self.yield_from = now;
     }
 
     pub(crate) fn arm_retransmit(&mut self, now: Time) {
@@ -676,8 +679,9 @@ impl Pacemaker {
     /// Returns the leader to name in heartbeats: one heard recently enough that it will not time
     /// out before the next heartbeat.
     pub(crate) fn vouches_for(&self, now: Time) -> Option<Ballot> {
+        let limit = self.vouching_timeout.unwrap_or(self.election_timeout);
         self.leader_within(now, |timeout| {
-            timeout.min(self.election_timeout).saturating_sub(self.heartbeat_interval)
+            timeout.min(limit).saturating_sub(self.heartbeat_interval)
         })
     }
 

@@ -12,6 +12,10 @@ impl Pacemaker {
         }
     }
 
+    pub(crate) fn set_vouching_timeout(&mut self, timeout: Duration) {
+        self.vouching_timeout = Some(timeout.max(self.heartbeat_interval * 3));
+    }
+
     pub(super) fn timeout_of(&self, peer: &PeerState) -> Duration {
         peer.timeout.unwrap_or(self.election_timeout)
     }

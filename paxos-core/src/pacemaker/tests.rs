@@ -185,7 +185,7 @@ fn same_round_a_peer_that_follows_one_leader_does_not_support_the_other() {
     assert!(pacemaker.denies(LOW, at(0)));
 }
 
-/// **E19** A replica waits for each peer by the timeout of its own link: in E1, E3 and E7, and when the
+/// **E19** A replica waits for each peer by the timeout of its own link: in E1, E3, E7 and E11, and when the
 /// peer leads or campaigns. A campaign waits by the longest timeout of a connected voter. A peer whose
 /// timeout exceeds the election timeout cannot vouch for a leader.
 #[test]
@@ -216,4 +216,14 @@ fn e19_slow_peer_is_waited_for_but_delays_no_election() {
     pacemaker.set_timeouts(&Config { election_timeout, ..Config::default() });
     assert!(pacemaker.is_vouched(now));
     assert_eq!(pacemaker.connected_peers(now), [PEER]);
+}
+
+/// A distant leader that has handed over needs a round trip to announce its lower priority.
+#[test]
+fn transfer_by_priority_waits_by_the_timeout_of_its_target() {
+    let mut pacemaker = start(&three());
+    pacemaker.set_peer_timeout(PEER, Duration::from_secs(4));
+    pacemaker.begin_leadership(at(0));
+    assert!(pacemaker.may_yield(THIRD, at(2000)));
+    assert!(!pacemaker.may_yield(PEER, at(15_999)) && pacemaker.may_yield(PEER, at(16_000)));
 }

@@ -42,6 +42,12 @@ impl Replica {
         self.pacemaker.set_peer_timeout(peer, timeout);
     }
 
+    /// Sets the time for which this replica vouches for a silent leader, in place of `election_timeout`.
+    /// Its peers do not campaign meanwhile (E3), so leave out delays that only this replica has.
+    pub fn set_vouching_timeout(&mut self, timeout: Duration) {
+        self.pacemaker.set_vouching_timeout(timeout);
+    }
+
     /// Returns whether a peer is connected in both directions. Rule E1.
     pub fn is_connected(&self, peer: ReplicaId, now: Time) -> bool {
         self.pacemaker.is_connected(peer, now)

@@ -227,12 +227,13 @@ impl Replica {
     pub(super) fn transfer_to_preferred(&mut self) {
         let now = self.now;
         if !matches!(&self.proposer, Proposer::Leading(state) if state.transfer_target().is_none())
-            || !self.pacemaker.may_yield(now)
         {
             return;
         }
 
-        if let Some(target) = self.preferred_leader() {
+        if let Some(target) = self.preferred_leader()
+            && self.pacemaker.may_yield(target, now)
+        {
             self.pacemaker.note_yield(now);
             self.begin_transfer(target);
         }

@@ -19,6 +19,7 @@ use crate::runtime::driver::Driver;
 use crate::runtime::driver::distance::nearer_voters;
 use crate::runtime::driver::upgrade::FITNESS;
 use crate::runtime::shared::Closing;
+use crate::runtime::switch::GroupLink;
 use crate::runtime::wire::fitness::{Fitness, FitnessReport};
 use crate::runtime::wire::frame::HostFrame;
 
@@ -69,6 +70,14 @@ impl Pause {
         let backoff = Backoff::with_doublings(first, doublings_max);
         self.until = now.after(backoff.pause_after(self.count));
         self.count = self.count.saturating_add(1);
+    }
+
+    /// Forgets the doublings if the last pause ended long ago.
+    fn start_over_if_calm(&mut self, first: Duration, now: Time) {
+        let backoff = Backoff::with_doublings(first, HOLD_DOUBLINGS_MAX);
+        if self.until.after(backoff.pause_after(self.count.max(PAUSE_DOUBLINGS_MAX))) <= now {
+            *self = Self::default();
+        }
     }
 }
 
@@ -165,11 +174,7 @@ impl Handover {
             hold_down.begin(pause, HOLD_DOUBLINGS_MAX, now);
             self.attempts = Pause::default();
         } else if current < earlier {
-            let backoff = Backoff::with_doublings(pause, HOLD_DOUBLINGS_MAX);
-            let doublings = hold_down.count.max(PAUSE_DOUBLINGS_MAX);
-            if hold_down.until.after(backoff.pause_after(doublings)) <= now {
-                *hold_down = Pause::default();
-            }
+            hold_down.start_over_if_calm(pause, now);
         }
         self.fitness = if now < hold_down.until { self.fitness.min(current) } else { current };
     }
@@ -212,6 +217,7 @@ impl Driver {
         handover.nearer = nearer;
         if observed.leads && !earlier.leads {
             let pause = self.timing.configured().election_timeout * PAUSE_TIMEOUTS;
+            handover.moves.start_over_if_calm(pause, now);
             handover.moves.until = handover.moves.until.max(now.after(pause));
             handover.failed_moves = 0;
         }
@@ -266,8 +272,10 @@ impl Driver {
         {
             tracing::info!(replica = self.id.number(), %to, "transferring leadership: {DISTANT}");
             let pause = self.timing.configured().election_timeout * PAUSE_TIMEOUTS;
-            handover.moves.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+            handover.moves.start_over_if_calm(pause, now);
+            handover.moves.begin(pause, HOLD_DOUBLINGS_MAX, now);
             handover.failed_moves += 1;
+            self.note_handover(to, DISTANT);
         }
     }
 
@@ -287,13 +295,14 @@ impl Driver {
             );
             let pause = self.config.election_timeout * PAUSE_TIMEOUTS;
             self.handover.attempts.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+            self.note_handover(to, impairment.cause());
         }
     }
 
     /// Rule E13. Attempts rotate through equally good voters, because one may fail to take over.
     fn choose_successor(&self, impairment: Impairment) -> Option<ReplicaId> {
         let fitness_of = |id: &ReplicaId| self.handover.confirmed_fitness(*id);
-        let mut candidates = self.replica.transfer_candidates();
+        let mut candidates = self.successors();
         let best = candidates.iter().filter_map(fitness_of).max();
         let own = if self.handover.is_draining { Fitness::Unfit } else { impairment.fitness() };
 
@@ -316,6 +325,17 @@ impl Driver {
         Some(candidates[index])
     }
 
+    /// Returns the voters that could take over, with the distant ones last within each priority.
+    fn successors(&self) -> Vec<ReplicaId> {
+        let mut candidates = self.replica.transfer_candidates();
+        if let Some(links) = self.host_link().map(GroupLink::links) {
+            let is_distant =
+                |id| !nearer_voters(&links, self.replica.membership(), id, &[]).is_empty();
+            candidates.sort_by_key(|id| (Reverse(self.replica.priority_of(*id)), is_distant(*id)));
+        }
+        candidates
+    }
+
     /// Returns the best target for a transfer that names none.
     pub(super) fn best_successor(&self, now: Time) -> Option<ReplicaId> {
         let lifetime = self.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
@@ -324,7 +344,7 @@ impl Driver {
             (now.since(*at) < lifetime).then_some(report.fitness)
         };
 
-        let candidates = self.replica.transfer_candidates().into_iter();
+        let candidates = self.successors().into_iter();
         candidates.min_by_key(|id| Reverse(reported(*id).unwrap_or_default()))
     }
 
@@ -392,6 +412,20 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn moves_become_rarer_until_a_long_calm() {
+        let first = Duration::from_secs(2);
+        let mut moves = Pause::default();
+        let mut pause_after_waiting = |seconds| {
+            let now = moves.until.after(Duration::from_secs(seconds));
+            moves.start_over_if_calm(first, now);
+            moves.begin(first, HOLD_DOUBLINGS_MAX, now);
+            moves.until.since(now).as_secs()
+        };
+        assert_eq!([30; 12].map(&mut pause_after_waiting)[11], 4096);
+        assert_eq!(pause_after_waiting(8192), 2);
+    }
 
     #[test]
     fn hold_down_doubles_with_each_relapse_and_starts_over_after_a_long_recovery() {

@@ -158,7 +158,7 @@ impl Driver {
 
     /// Returns whether a peer has fallen silent, so that a quorum needs one whose lane is full.
     fn needs_slow_peer(&self, now: Time) -> bool {
-        let is_silent = |id| self.heartbeats.is_silent(id, self.config.election_timeout, now);
+        let is_silent = |id| self.heartbeats.is_silent(id, self.timing.timeout_for(id), now);
         !self.backlog.is_empty()
             && self.incarnations.keys().copied().any(is_silent)
             && !self.is_quorum_with(|id| self.has_room(id) && !is_silent(id))

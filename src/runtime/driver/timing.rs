@@ -1,7 +1,7 @@
 //! Measures round trips, votes and transfers, and keeps the driver's timeouts stretched to fit.
 //!
-//! Elections and requests follow the nearest quorum. The driver's `config` follows the farthest voter,
-//! because copies and comparisons involve every replica. See rules E15 and E19 in protocol.md.
+//! Elections follow the nearest quorum. The driver's `config` and `options` follow the farthest voter,
+//! because approvals, copies and comparisons involve every replica. See rules E15 and E19 in protocol.md.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -74,6 +74,12 @@ impl Timing {
     fn round_trip_to(&self, peer: ReplicaId) -> Duration {
         let measured = self.measured.iter().find(|(_, id)| *id == peer);
         measured.map(|(time, _)| *time).unwrap_or_default()
+    }
+
+    /// Returns the time for which a peer is waited for.
+    pub(super) fn timeout_for(&self, peer: ReplicaId) -> Duration {
+        self.timeouts
+            .election_timeout(&Delays { round_trip: self.round_trip_to(peer), ..self.delays })
     }
 
     /// Returns whether a peer can be the farthest. An observer counts only if its link needs a longer
@@ -213,7 +219,13 @@ impl Driver {
         let for_all = timing.timeouts.config(&with(to_all));
         let for_quorum = timing.timeouts.config(&with(to_quorum));
         let for_request = timing.timeouts.election_timeout(&delays);
-        let config = Config { fetch_timeout: for_all.fetch_timeout, ..for_quorum };
+        let config = Config {
+            fetch_timeout: for_all.fetch_timeout,
+            quorum_read_timeout: for_all.quorum_read_timeout,
+            ..for_quorum
+        };
+        let network = Delays { round_trip: to_quorum, ..Delays::default() };
+        self.replica.set_vouching_timeout(timing.timeouts.election_timeout(&network));
         if self.replica.set_timeouts(&config).is_ok() {
             self.timing.election_timeout = config.election_timeout;
             self.failover.set_grace(for_request);
@@ -226,7 +238,7 @@ impl Driver {
         self.timing.farthest = farthest;
         self.timing.delays = delays;
 
-        self.options.request_timeout = self.timing.timeouts.request_timeout(&delays);
+        self.options.request_timeout = self.timing.timeouts.request_timeout(&with(to_all));
         self.shared.set_request_timeout(self.options.request_timeout);
         // A stretched timeout would allow a longer queue, which lengthens the round trip in turn.
         let configured = self.timing.timeouts.request_timeout(&Delays::default());

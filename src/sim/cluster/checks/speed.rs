@@ -71,10 +71,19 @@ impl RoundTrips {
             }
         }
 
+        // A survivor within another's quorum vouches for the leader while its heartbeats still arrive.
+        let is_near = |one: usize, other: usize| {
+            one != other && self.between(one, other) <= round_trip + FACTOR_STEP
+        };
+        let running = || survivors.running.iter().copied();
+        let vouchers = running().filter(|one| running().any(|other| is_near(*one, other)));
+        let in_transit = vouchers.map(|voter| self.between(leader, voter) / 2).max();
+        let late = in_transit.unwrap_or_default().saturating_sub(round_trip);
+
         // One timer notices the failure, and the other allows for a second campaign.
         let factor = 1 + (round_trip + FAST_ROUND_TRIP).as_millis() / FACTOR_STEP.as_millis();
         let timer = ELECTION_TIMER * factor.min(FACTOR_MAX) as u32;
-        Some(timer * 2 + round_trip * 6 + FAILOVER_MARGIN)
+        Some(late + timer * 2 + round_trip * 6 + FAILOVER_MARGIN)
     }
 }
 

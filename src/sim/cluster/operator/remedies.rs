@@ -124,7 +124,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],
         "stopped" | "settings_not_stored" | "replay_not_checked" => &[(Restart, 3)],
-        "address" | "secret_change" => &[(CorrectSettings, 2)],
+        "address" | "secret_change" | "secret_mismatch" => &[(CorrectSettings, 2)],
         "no_leader" => &[(CorrectSettings, 5), (Recover, 12)],
         "quorum_lost" => &[(Recover, 4)],
         "removed" => &[(RejoinIfOthersServe, 3)],

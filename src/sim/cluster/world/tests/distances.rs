@@ -143,8 +143,7 @@ fn leader_that_becomes_far_is_replaced() {
             set_round_trip(far.machine(), 2000 * stage / stages);
             cluster.use_for(SECOND);
         }
-        // A leader hands over only after four election timeouts, which have grown to 4 s.
-        cluster.use_for(2 * SETTLE_TIME);
+        cluster.use_for(SETTLE_TIME);
 
         let what = format!("commit after the leader's round trip grew to 2 s in {stages} stages");
         assert_within(&what, cluster.commit_time(), NEAR_COMMIT);
@@ -162,6 +161,40 @@ fn far_voter_of_five_does_not_delay_a_failover() {
 
     assert_within("failover beside a voter 1 s away", cluster.fail_over(), 1500 * MILLI);
     assert_within("commit beside a voter 1 s away", cluster.commit_time(), NEAR_COMMIT);
+}
+
+#[test]
+fn slow_disk_of_one_voter_does_not_delay_a_failover() {
+    let cluster = Cluster::steady(5);
+    cluster.roles()[1].machine().set_speeds(slow_disk(1500));
+    cluster.use_for(8 * SECOND);
+    assert_within("failover beside a slow disk", cluster.fail_over(), 1500 * MILLI);
+}
+
+#[test]
+fn drained_leader_passes_over_a_far_voter() {
+    let cluster = Cluster::steady(5);
+    let [leader, ..] = cluster.roles();
+    // Among equal voters, the highest id is chosen.
+    let id =
+        |member: &&Member| member.process.enter(|| member.node.status()).unwrap().replica.replica;
+    let followers = cluster.members.iter().filter(|one| one.ballot_as_leader().is_none());
+    set_round_trip(followers.max_by_key(id).unwrap().machine(), 300);
+    cluster.world.run_for(SETTLE_TIME).unwrap();
+
+    let service = leader.node.host();
+    assert!(cluster.run(leader.process.scope(service.host().unwrap().drain())).unwrap().is_empty());
+    cluster.world.run_for(SECOND / 2).unwrap();
+    assert_within("commit after a drain", cluster.commit_time(), NEAR_COMMIT);
+}
+
+#[test]
+fn requests_may_wait_for_the_farthest_voter() {
+    let cluster = Cluster::steady(3);
+    let [leader, near, far] = cluster.with_far_follower();
+    near.machine().set_speeds(slow_disk(600_000));
+    far.machine().set_speeds(Speeds { distance_millis: 500, ..slow_disk(5000) });
+    assert_eq!(cluster.run(leader.add(10)), Ok(()));
 }
 
 #[test]

@@ -14,7 +14,8 @@ use paxos::{
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
-use crate::records::{Command, Get, Record, Records, StoredRecords};
+use crate::keys::Keys;
+use crate::records::{Command, Get, IndexedRecords, Record, Records, StoredRecords};
 use crate::runtime::OwnRuntime;
 
 /// The records that one command adds to the initial state.
@@ -42,6 +43,8 @@ pub(crate) enum StateType {
     Rpds,
     /// A table on disk, through `paxos::tables`
     Tables,
+    /// That table with two indexes, which each write changes
+    Indexed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +53,7 @@ pub(crate) struct AppPlan {
     pub(crate) state: StateType,
     /// The number of records in the state.
     pub(crate) entries: u64,
+    pub(crate) keys: Keys,
     pub(crate) forks: bool,
     pub(crate) has_load_runtime: bool,
     pub(crate) snapshot_interval: Option<Duration>,
@@ -62,14 +66,15 @@ impl AppPlan {
         match self.state {
             StateType::Hash => Some(Records::new(self.forks)),
             StateType::Rpds => Some(Records::persistent()),
-            StateType::Tables => None,
+            StateType::Tables | StateType::Indexed => None,
         }
     }
 
-    fn command(&self, mix: &Mix, number: u64) -> Command {
+    /// Returns the command at `position` in call `number`.
+    fn command(&self, mix: &Mix, number: u64, position: usize) -> Command {
         match self.commands {
             CommandType::Record => Command::Put {
-                key: number % self.entries,
+                key: self.keys.key(number, position, self.entries),
                 record: Record::new(number, mix.payload.len()),
             },
             CommandType::Bytes => Command::Bytes(mix.payload.clone()),
@@ -103,6 +108,10 @@ pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Bo
     settings.queue_delay_max = app.queue_delay_max.or(settings.queue_delay_max);
 
     let cluster = TestCluster::with_settings(plan.replicas.into(), settings)?;
+    if app.state == StateType::Indexed {
+        let nodes = cluster.start_tables::<IndexedRecords>().await?;
+        return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
+    }
     let Some(records) = app.records() else {
         let nodes = cluster.start_tables::<StoredRecords>().await?;
         return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
@@ -114,6 +123,11 @@ pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Bo
 /// Runs one node with the environment's settings, until a signal.
 pub(crate) fn serve(app: AppPlan) -> ExitCode {
     paxos::process::run(async |process| {
+        if app.state == StateType::Indexed {
+            let node = paxos::open_tables::<IndexedRecords>(process.settings()).await?;
+            node.serve_queries::<Get>();
+            return Ok(node.host());
+        }
         let Some(records) = app.records() else {
             let node = paxos::open_tables::<StoredRecords>(process.settings()).await?;
             node.serve_queries::<Get>();
@@ -131,6 +145,10 @@ pub(crate) async fn connect(
     settings: Settings,
     app: AppPlan,
 ) -> Result<Box<dyn Apps>, Box<dyn Error>> {
+    if app.state == StateType::Indexed {
+        let nodes = Nodes::<Tables<IndexedRecords>>::fill(app, settings, None, Vec::new());
+        return Ok(Box::new(nodes.await?));
+    }
     if app.state == StateType::Tables {
         let nodes = Nodes::<Tables<StoredRecords>>::fill(app, settings, None, Vec::new());
         return Ok(Box::new(nodes.await?));
@@ -143,7 +161,7 @@ async fn remote_group<A: AppType>(settings: Settings) -> Result<Group<A>, Box<dy
     let client = paxos::connect_host(settings).await?;
     match client.group::<A>(GroupId::default()).await {
         Err(GroupError::Refused(reason)) => {
-            let remedy = "give --state tables to the nodes and the client, or to none";
+            let remedy = "give --state tables or indexed to the nodes and the client, or to none";
             Err(format!("{remedy} ({reason})").into())
         }
         group => Ok(group?),
@@ -196,7 +214,7 @@ where
             Caller::new((group, self.plan, mix.clone()), move |handle, number| async move {
                 let (group, plan, mix) = &*handle;
                 if mix.is_read(number) {
-                    let get = Get(number % plan.entries);
+                    let get = Get(plan.keys.key(number, 0, plan.entries));
                     let record = if is_remote {
                         // Boxed, so that the future of a local call stays small.
                         Box::pin(group.query_with(mix.consistency, get)).await
@@ -207,9 +225,10 @@ where
                 }
 
                 if mix.together == 1 {
-                    group.execute(plan.command(mix, number)).await?;
+                    group.execute(plan.command(mix, number, 0)).await?;
                 } else {
-                    let commands = (0..mix.together).map(|_| plan.command(mix, number)).collect();
+                    let commands =
+                        (0..mix.together).map(|at| plan.command(mix, number, at)).collect();
                     group.execute_all(commands).await?;
                 }
                 Ok(Answer::Writes(mix.together as u32))

@@ -17,6 +17,7 @@ mod contrast;
 mod fault;
 mod floor;
 mod groups;
+mod keys;
 mod options;
 mod page;
 mod plot;
@@ -44,6 +45,7 @@ use crate::apps::StateType;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
+use crate::keys::Keys;
 use crate::options::{Options, Role, Scenario, parse};
 use crate::report::{Report, Row};
 use crate::sampler::Sampler;
@@ -275,8 +277,12 @@ fn setting(options: &Options) -> String {
             StateType::Hash => "an",
             StateType::Rpds => "a forking rpds",
             StateType::Tables => "an on-disk",
+            StateType::Indexed => "an indexed on-disk",
         };
         words.push(format!("{kind} app of {} records, {:?} commands", app.entries, app.commands));
+        if app.keys != Keys::Sequential {
+            words.push(format!("{:?} keys", app.keys).to_lowercase());
+        }
         words
             .extend(app.snapshot_interval.map(|interval| format!("a snapshot every {interval:?}")));
         words.extend(app.queue_delay_max.map(|limit| format!("queueing limited to {limit:?}")));

@@ -16,6 +16,7 @@ use paxos_benches::cluster::Plan;
 use crate::apps::{AppPlan, CommandType, StateType};
 use crate::client::{Mix, payload};
 use crate::fault::Fault;
+use crate::keys::Keys;
 use crate::target::{LINKS_MAX, Placement};
 use crate::trial::Trial;
 
@@ -26,6 +27,7 @@ Examples:
   bench --app bytes --payload 256 --overload 0.5,3
   bench --app record --payload 256 --overload 3 --queue-delay-max 20
   bench --app record --payload 256 --state tables --remote --reads 90
+  bench --app record --state indexed --entries 1000000 --keys zipf --seconds 60 --html bench.html
   bench --app record --serve
   bench --app record --connect --payload 256 --clients 1,64,1024
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
@@ -82,9 +84,9 @@ const ONE_PROCESS: [&str; 11] = [
 ];
 
 /// Options of a load and its report, which a node does not have.
-const CLIENT_ONLY: [&str; 11] = [
-    "connect", "entries", "clients", "rate", "payload", "reads", "seconds", "threads", "json",
-    "html", "log",
+const CLIENT_ONLY: [&str; 12] = [
+    "connect", "entries", "keys", "clients", "rate", "payload", "reads", "seconds", "threads",
+    "json", "html", "log",
 ];
 
 /// Measures a cluster's throughput and latency, and compares them with the machine's limits.
@@ -139,7 +141,7 @@ struct Cli {
     #[arg(long, requires = "app", help_heading = "App")]
     #[arg(conflicts_with_all = ONE_PROCESS, conflicts_with_all = CLIENT_ONLY)]
     serve: bool,
-    /// Measure the nodes of --serve. Give --state tables to both or to neither.
+    /// Measure the nodes of --serve. Give --state tables or indexed to both or to neither.
     /// Needs `PAXOS_PEERS` and `PAXOS_SECRET`, and takes the transport from `PAXOS_TRANSPORT`
     #[arg(verbatim_doc_comment)]
     #[arg(long, requires = "app", conflicts_with_all = ONE_PROCESS, help_heading = "App")]
@@ -157,6 +159,10 @@ struct Cli {
     #[arg(long, value_name = "N", default_value = "1000", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(1..=100_000_000_u64))]
     entries: u64,
+    /// The records that writes and reads choose
+    #[arg(long, value_name = "NAME", default_value = "sequential")]
+    #[arg(requires = "app", help_heading = "App")]
+    keys: Keys,
     /// Let the app fork its state, so that commands continue during a snapshot
     #[arg(long, requires = "app", help_heading = "App")]
     fork: bool,
@@ -411,14 +417,18 @@ impl Cli {
         if self.storage == Some(Storage::Memory) || !self.transport.iter().all(has_tls) {
             return Err("--app needs --storage wal, and --transport quic or tcp");
         }
-        if self.fork && self.state == StateType::Tables {
+        if self.fork && matches!(self.state, StateType::Tables | StateType::Indexed) {
             return Err("--fork applies only to a state in memory");
+        }
+        if self.keys != Keys::Sequential && commands != CommandType::Record && self.reads == 0 {
+            return Err("these commands have no keys: --keys needs --app record, or --reads");
         }
 
         let snapshot_interval = self.snapshot_every.map(Duration::from_secs_f64);
         Ok(Some(AppPlan {
             commands,
             entries: self.entries,
+            keys: self.keys,
             state: self.state,
             queue_delay_max: self.queue_delay_max.map(Duration::from_millis),
             forks: self.fork,
@@ -579,6 +589,10 @@ mod tests {
             ("--app vec --serve --dir d", "cannot be used with '--dir"),
             ("--app vec --connect --transport tcp", "cannot be used with '--transport"),
             ("--app vec --state tables --fork", "only to a state in memory"),
+            ("--app vec --state indexed --fork", "only to a state in memory"),
+            ("--keys zipf", "--app <TYPE>"),
+            ("--app vec --keys zipf", "--keys needs --app record"),
+            ("--app record --serve --keys zipf", "cannot be used with '--keys"),
             ("--queue-delay-max 5", "--app <TYPE>"),
             ("--overload 3 --rate 5", "cannot be used with '--rate"),
             ("--groups 4 --remote", "cannot be used with '--remote'"),

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use paxos::bench::Column;
+use paxos::bench::{Column, Interval};
 
 use crate::plot::{AxisKind, Plot, Scale, Series};
 use crate::report::{Report, Row};
@@ -130,6 +130,31 @@ pub(crate) fn throughput(report: &Report) -> Plot {
     plot("Throughput", ("bytes per command", Scale::Logarithmic), ("MB/s", Scale::Linear), lines)
 }
 
+/// Plots the rate, the mean latency and the longest answer over time, with a line for each load.
+fn over_time(report: &Report) -> Vec<Plot> {
+    let chart = |title, y, of: fn(&Interval) -> Option<f64>| {
+        let line = |row: &Row| {
+            let intervals = row.measurement.timeline.iter();
+            let points = intervals.filter_map(|interval| Some((interval.seconds, of(interval)?)));
+            series(&report.label(row), points.collect())
+        };
+        let lines = report.rows.iter().map(line).collect();
+        Plot { has_dots: false, ..plot(title, ("seconds", Scale::Linear), y, lines) }
+    };
+
+    let rate = ("answers per second", Scale::Linear);
+    let latency = ("microseconds", Scale::Logarithmic);
+    let mut plots = Vec::new();
+    // A fault has its own plot of the rate.
+    if report.dip.is_none() {
+        plots.push(chart("Throughput over time", rate, |at| Some(at.answers_per_second)));
+    }
+    plots.push(chart("Mean latency over time", latency, |at| at.mean_us));
+    plots.push(chart("Longest answer over time", latency, |at| at.max_us));
+    plots.retain(|plot| plot.series.iter().any(|line| line.points.len() > 1));
+    plots
+}
+
 /// Returns the plots for which the report has data.
 fn plots(report: &Report) -> Vec<Plot> {
     let rows = &report.rows;
@@ -159,6 +184,7 @@ fn plots(report: &Report) -> Vec<Plot> {
             rows.iter().map(curve).collect(),
         )
     });
+    plots.extend(over_time(report));
     let floor = report.floor.as_ref();
     let above = over_load(rows, |row| row.above_floor(floor?));
     let mut ratios = vec![series("p50 / (round trip + fsync); about 1 is ideal", above)];
@@ -219,6 +245,28 @@ mod tests {
         let lines: Vec<_> = throughput(&report).series.into_iter().map(|of| of.points).collect();
         assert_eq!(lines, [[(1.0, 1000.0), (4.0, 1000.0)], [(1.0, 8000.0), (4.0, 8000.0)]]);
         assert!(html(&report).expect("the page renders").contains("4 groups, 8 clients"));
+    }
+
+    #[test]
+    fn pause_is_plotted_with_a_rate_of_zero_and_no_latency() {
+        let mut row = row(1);
+        for (seconds, rate, max_us) in
+            [(1.0, 9.0, Some(5.0)), (2.0, 0.0, None), (3.0, 7.0, Some(1e6))]
+        {
+            let mut interval = Interval::default();
+            interval.seconds = seconds;
+            interval.answers_per_second = rate;
+            interval.mean_us = max_us.and(Some(2.0));
+            interval.max_us = max_us;
+            row.measurement.timeline.push(interval);
+        }
+        let report = Report { rows: vec![row], ..Report::default() };
+
+        let plots = over_time(&report);
+        assert_eq!(plots[0].series[0].points, [(1.0, 9.0), (2.0, 0.0), (3.0, 7.0)]);
+        assert_eq!(plots[1].series[0].points, [(1.0, 2.0), (3.0, 2.0)]);
+        assert_eq!(plots[2].series[0].points, [(1.0, 5.0), (3.0, 1e6)]);
+        assert_eq!(html(&report).expect("the page renders").matches("over time</h2>").count(), 3);
     }
 
     #[test]

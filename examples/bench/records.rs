@@ -5,14 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use paxos::app::Query;
-use paxos::tables::{AnyTable, Table, TableApp, Transaction, View};
+use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction, View};
 use paxos::{App, Context};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
+use crate::keys::hash;
+
 /// The number of parts of the map. After a fork, a write copies only its part.
 const PARTS: usize = 4096;
 const RECORDS: Table<u64, Record> = Table::new("records");
+/// New keys are in order, as in an index of timestamps.
+pub(crate) const BY_VERSION: Index<u64, u64, Record> =
+    Index::new("by_version", RECORDS, |record| record.version);
+/// New keys are scattered, as in an index of UUIDs.
+pub(crate) const BY_HASH: Index<u64, u64, Record> =
+    Index::new("by_hash", RECORDS, |record| hash(record.version));
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Record {
@@ -111,6 +119,29 @@ impl TableApp for StoredRecords {
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
         command.store(|key, record| tx.insert(RECORDS, &key, &record));
+        Ok(())
+    }
+}
+
+/// Like [`StoredRecords`], with two indexes that each update changes.
+pub(crate) struct IndexedRecords;
+
+impl TableApp for IndexedRecords {
+    type Command = Command;
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&RECORDS];
+    const INDEXES: &[&dyn AnyIndex] = &[&BY_VERSION, &BY_HASH];
+
+    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
+        let is_fill = matches!(command, Command::Fill { .. });
+        command.store(|key, mut record| {
+            if is_fill {
+                // Spreads the rows over the indexes, with versions that no update has.
+                record.version = u64::MAX - key;
+            }
+            tx.insert(RECORDS, &key, &record);
+        });
         Ok(())
     }
 }

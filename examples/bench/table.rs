@@ -67,6 +67,7 @@ pub(crate) fn for_terminal(report: &Report) -> paxos::bench::Report {
     }
     preferred.extend([
         "elections",
+        "max us",
         "batch",
         "cpu us",
         "allocs",

@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use paxos::bench::{Answer, Bench, Caller, Load, LoadError};
+use paxos::tables::View;
 use paxos::{Settings, TestCluster};
 use tokio::sync::Semaphore;
 
-use crate::records::{Command, Record, Records};
+use crate::keys::hash;
+use crate::records::{BY_HASH, BY_VERSION, Command, IndexedRecords, Record, Records};
 use crate::report::Report;
 
 async fn run(line: &str) -> Report {
@@ -65,6 +67,10 @@ async fn open_loop_keeps_sending_up_to_its_limit_while_the_server_stalls() {
 
     let measurement = running.finish().await.unwrap();
     assert!(measurement.unsent > 0 && measurement.writes.unwrap().p50 >= 500e3, "{measurement:?}");
+
+    let longest = measurement.timeline.iter().filter_map(|at| at.max_us).reduce(f64::max);
+    assert_eq!(longest, measurement.latency.map(|latency| latency.max));
+    assert_eq!(measurement.timeline[0].max_us, None);
 }
 
 #[tokio::test]
@@ -110,13 +116,15 @@ async fn transports_share_one_table() {
     let narrow = crate::table::for_terminal(&report).to_string();
     assert!(narrow.lines().all(|line| line.len() <= 100), "{narrow}");
     assert!(
-        ["transport", "answers/s", "p99 us", "failed"].iter().all(|name| narrow.contains(name))
+        ["transport", "answers/s", "p99 us", "max us", "failed"]
+            .iter()
+            .all(|name| narrow.contains(name))
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn remote_clients_write_and_read_each_kind_of_state() {
-    for state in ["rpds", "tables"] {
+    for state in ["rpds", "tables", "indexed --keys zipf"] {
         let line =
             format!("--app record --entries 10 --replicas 1 --remote --reads 50 --state {state}");
         let options = crate::parse(line.split(' ').map(str::to_owned)).unwrap();
@@ -132,6 +140,22 @@ async fn remote_clients_write_and_read_each_kind_of_state() {
         assert!(measurement.writes.and(measurement.reads).is_some(), "{measurement:?}");
         target.stop().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_moves_its_row_in_both_indexes() {
+    let cluster = TestCluster::new(1).unwrap();
+    let node = cluster.start_tables::<IndexedRecords>().await.unwrap().remove(0);
+    let rows_of_version_zero = |view: &View| {
+        [(BY_VERSION, 0), (BY_HASH, hash(0))]
+            .map(|(index, key)| view.index(index).get(&key).count())
+    };
+
+    node.execute(Command::Fill { keys: 0..3, record: Record::new(0, 1) }).await.unwrap().unwrap();
+    assert_eq!(node.read(rows_of_version_zero).await.unwrap(), [0, 0]);
+
+    node.execute(Command::Put { key: 0, record: Record::new(0, 1) }).await.unwrap().unwrap();
+    assert_eq!(node.read(rows_of_version_zero).await.unwrap(), [1, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

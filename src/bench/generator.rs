@@ -137,7 +137,7 @@ impl State {
     async fn call(&self, client: usize, begin: Instant) -> bool {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let outcome = (self.caller(client).call)(number).await;
-        self.tally.count(client, begin.elapsed(), &outcome);
+        self.tally.count(client, begin, &outcome);
         outcome.is_ok()
     }
 

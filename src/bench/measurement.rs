@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::latencies::Latency;
 use super::load::Load;
+use super::timeline::Interval;
 use super::usage::Shares;
 
 /// The results of one load. [`super::Report`] shows them as a table.
@@ -28,6 +29,8 @@ pub struct Measurement {
     pub latency: Option<Latency>,
     /// The distribution of `latency`, as pairs of quantile and microseconds.
     pub curve: Vec<(f64, f64)>,
+    /// The rate and latency over time, in up to 512 equal intervals of at least 0.1 s.
+    pub timeline: Vec<Interval>,
     /// The number of failed calls, including those of the warm-up.
     pub errors: u64,
     /// One of the first errors.

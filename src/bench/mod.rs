@@ -39,6 +39,7 @@ mod measurement;
 mod report;
 mod running;
 mod tally;
+mod timeline;
 mod usage;
 
 use core::sync::atomic::AtomicU64;
@@ -52,6 +53,7 @@ pub use self::load::{Load, LoadError};
 pub use self::measurement::{Costs, Delays, Measurement};
 pub use self::report::{Column, Report};
 pub use self::running::Running;
+pub use self::timeline::Interval;
 pub use self::usage::{Shares, Usage};
 use crate::low_level::node::Node;
 use crate::service::{AppNode, AppType};

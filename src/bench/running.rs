@@ -57,7 +57,8 @@ impl Running {
     /// Stops the load, waits for its last answer and returns the results.
     pub async fn finish(mut self) -> Result<Measurement, LoadError> {
         let answered = (self.generator.tally().answered() - self.answered_before) as f64;
-        let seconds = self.begin.elapsed().as_secs_f64();
+        let duration = self.begin.elapsed();
+        let seconds = duration.as_secs_f64();
         let processor = self.usage.and_then(Usage::so_far);
         let costs = self.watched.counts().costs_since(&self.after_warm_up);
 
@@ -73,6 +74,7 @@ impl Running {
             reads: counted.reads.summary(),
             latency: latencies.summary(),
             curve: latencies.curve(),
+            timeline: counted.timeline.finish(duration),
             errors: counted.errors,
             error: counted.error,
             unsent: counted.unsent,

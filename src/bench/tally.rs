@@ -1,10 +1,11 @@
 //! Counts requests and their latencies, sharded so that clients rarely contend for a lock.
 
-use core::time::Duration;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use super::caller::{Answer, Outcome};
 use super::latencies::Latencies;
+use super::timeline::Timeline;
 
 const SHARDS: usize = 16;
 
@@ -12,6 +13,7 @@ const SHARDS: usize = 16;
 pub(super) struct Counted {
     pub(super) writes: Latencies,
     pub(super) reads: Latencies,
+    pub(super) timeline: Timeline,
     pub(super) errors: u64,
     /// One of the first errors.
     pub(super) error: Option<String>,
@@ -24,15 +26,19 @@ struct Shard {
     counted: Counted,
     /// The total number of answers, which is never reset.
     answered: u64,
+    warm_up_end: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Tally([Mutex<Shard>; SHARDS]);
 
 impl Tally {
-    /// Records one call of `client`.
-    pub(super) fn count(&self, client: usize, latency: Duration, outcome: &Outcome) {
-        let Shard { counted, answered } = &mut *lock(&self.0[client % SHARDS]);
+    /// Records one call of `client`, which ends now.
+    pub(super) fn count(&self, client: usize, begin: Instant, outcome: &Outcome) {
+        let now = Instant::now();
+        let latency = now.duration_since(begin);
+
+        let Shard { counted, answered, warm_up_end } = &mut *lock(&self.0[client % SHARDS]);
         let (latencies, count) = match outcome {
             Ok(Answer::Writes(count)) => (&mut counted.writes, *count),
             Ok(Answer::Reads(count)) => (&mut counted.reads, *count),
@@ -43,6 +49,9 @@ impl Tally {
             }
         };
         latencies.record(latency, count);
+        if let Some(start) = *warm_up_end {
+            counted.timeline.record(now.duration_since(start), latency, count);
+        }
         *answered += u64::from(count);
     }
 
@@ -54,9 +63,11 @@ impl Tally {
         self.0.iter().map(|shard| lock(shard).answered).sum()
     }
 
-    /// Forgets the latencies so far. Failures stay counted.
+    /// Forgets the latencies so far, and starts the timeline. Failures stay counted.
     pub(super) fn end_warm_up(&self) {
+        let now = Instant::now();
         for mut shard in self.0.iter().map(lock) {
+            shard.warm_up_end = Some(now);
             shard.counted.writes = Latencies::default();
             shard.counted.reads = Latencies::default();
         }
@@ -68,6 +79,7 @@ impl Tally {
             let counted = core::mem::take(&mut shard.counted);
             total.writes.join(&counted.writes);
             total.reads.join(&counted.reads);
+            total.timeline.join(&counted.timeline);
             total.errors += counted.errors;
             total.unsent += counted.unsent;
             total.error = total.error.or(counted.error);

@@ -1,6 +1,7 @@
 //! [`Reply`]: carries an app's reply as CBOR through the node's postcard encoding.
 
 use core::fmt;
+use core::marker::PhantomData;
 use std::sync::OnceLock;
 
 use serde::de::{self, DeserializeOwned, Visitor};
@@ -95,12 +96,26 @@ impl<T: Serialize> Serialize for Reply<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Reply<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let ByteString(bytes) = ByteString::deserialize(deserializer)?;
+        deserializer.deserialize_bytes(ReplyVisitor(PhantomData))
+    }
+}
+
+/// Decodes a reply without copying its bytes.
+struct ReplyVisitor<T>(PhantomData<T>);
+
+impl<T: DeserializeOwned> Visitor<'_> for ReplyVisitor<T> {
+    type Value = Reply<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a byte string of CBOR")
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Reply<T>, E> {
         if let Some(reason) = bytes.strip_prefix(&[REFUSED]) {
-            return Ok(Self::of(Err(String::from_utf8_lossy(reason).into_owned())));
+            return Ok(Reply::of(Err(String::from_utf8_lossy(reason).into_owned())));
         }
-        let decoded = catching(|| cbor::decode(&bytes, DEFAULT_NESTING_MAX));
-        decoded.map_err(CodecError).flatten().map(Self::new).map_err(de::Error::custom)
+        let decoded = catching(|| cbor::decode(bytes, DEFAULT_NESTING_MAX));
+        decoded.map_err(CodecError).flatten().map(Reply::new).map_err(E::custom)
     }
 }
 

@@ -42,6 +42,8 @@ pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// The initial capacity of a frame's buffer.
 const BODY_FIRST: usize = 4 * 1024;
+/// The largest buffer that several frames share. Any one of them keeps all of it in memory.
+const SHARED_BYTES_MAX: usize = 4 * 1024;
 
 /// The client's greeting.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -589,12 +591,20 @@ pub(crate) struct Assembler {
     length: [u8; LENGTH_BYTES],
     filled: usize,
     body: Vec<u8>,
+    /// A copy of the stream from the next body to the end of some frame, or empty.
+    ahead: Bytes,
 }
 
 impl Assembler {
     /// Creates an assembler that accepts bodies of up to `frame_max` bytes.
     pub(crate) fn new(frame_max: usize) -> Self {
-        Self { frame_max, length: [0; LENGTH_BYTES], filled: 0, body: Vec::new() }
+        Self {
+            frame_max,
+            length: [0; LENGTH_BYTES],
+            filled: 0,
+            body: Vec::new(),
+            ahead: Bytes::new(),
+        }
     }
 
     /// Changes the size limit, starting with the next frame.
@@ -616,6 +626,11 @@ impl Assembler {
             return Err(ProtocolError::TooLarge { bytes: len, bytes_max: self.frame_max });
         }
 
+        if self.body.is_empty() && len <= bytes.len() {
+            return Ok(Some(self.take_whole(bytes, len)));
+        }
+
+        self.ahead = Bytes::new();
         let missing = len - self.body.len();
         let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
         if self.body.capacity() - self.body.len() < taken.len() {
@@ -633,4 +648,32 @@ impl Assembler {
         self.filled = 0;
         Ok(Some(core::mem::take(&mut self.body).into()))
     }
+
+    /// Consumes a body of `len` bytes that has arrived in one piece.
+    fn take_whole(&mut self, bytes: &mut &[u8], len: usize) -> Bytes {
+        if self.ahead.is_empty() {
+            self.ahead = Bytes::copy_from_slice(&bytes[..shared_len(bytes, len)]);
+        }
+        let body = self.ahead.split_to(len);
+        self.ahead.advance(LENGTH_BYTES.min(self.ahead.len()));
+
+        *bytes = &bytes[len..];
+        self.filled = 0;
+        body
+    }
+}
+
+/// Returns the length of the first body in `bytes`, with the whole frames that share its buffer.
+/// They are of its kind, so that a command in the log keeps no queries in memory.
+fn shared_len(bytes: &[u8], first_len: usize) -> usize {
+    let bytes = &bytes[..bytes.len().min(SHARED_BYTES_MAX)];
+    let mut end = first_len;
+    while let Some(rest) = bytes.get(end..)
+        && let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>()
+        && let Some(body) = rest.get(..u32::from_le_bytes(*length) as usize)
+        && body.first() == bytes.first()
+    {
+        end += LENGTH_BYTES + body.len();
+    }
+    end
 }

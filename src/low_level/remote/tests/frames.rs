@@ -193,3 +193,21 @@ fn assembles_frames_split_anywhere_and_refuses_oversized_ones() {
     let mut assembler = Assembler::new(64);
     assert_eq!(assembler.next(&mut &[0, 0, 0, 0][..]), Ok(Some(Bytes::new())));
 }
+
+#[test]
+fn small_frames_of_one_kind_share_a_buffer() {
+    let sent = [(3, 20), (3, 30), (4, 20), (3, 3000), (3, 3000)].map(|(kind, len)| vec![kind; len]);
+    let mut stream: Vec<u8> = Vec::new();
+    for body in &sent {
+        stream.extend_from_slice(&(body.len() as u32).to_le_bytes());
+        stream.extend_from_slice(body);
+    }
+
+    let mut assembler = Assembler::new(3000);
+    let mut rest = &stream[..];
+    let bodies: Vec<_> = core::iter::from_fn(|| assembler.next(&mut rest).unwrap()).collect();
+
+    assert_eq!(bodies, sent);
+    let is_alone: Vec<_> = bodies.iter().map(Bytes::is_unique).collect();
+    assert_eq!(is_alone, [false, false, true, true, true]);
+}

@@ -16,6 +16,8 @@ use super::shape::{self, Shape};
 
 /// Values up to this size are encoded on the stack.
 const SHORT_LEN: usize = 256;
+/// Values up to this size are allocated once, at their final length.
+const MEDIUM_LEN: usize = 2048;
 
 /// Encodes `value`, if the bytes decode to the same fields and variants.
 pub(crate) fn encode_to_bytes<T>(value: &T, limits: Limits) -> Result<Bytes, CodecError>
@@ -87,10 +89,20 @@ fn write<T: Serialize, R>(
     let mut short = [0; SHORT_LEN];
     let output = match postcard::to_slice(value, &mut short) {
         Ok(bytes) => Cow::Borrowed(&*bytes),
-        Err(_) => Cow::Owned(postcard::to_stdvec(value).map_err(Fault::new).map_err(refuse)?),
+        Err(_) => Cow::Owned(write_long(value).map_err(Fault::new).map_err(refuse)?),
     };
     check(&output, shape).map_err(refuse)?;
     Ok(then(output))
+}
+
+/// Not inlined, so that short values do not pay for its buffer.
+#[inline(never)]
+fn write_long<T: Serialize>(value: &T) -> postcard::Result<Vec<u8>> {
+    let mut medium = [0; MEDIUM_LEN];
+    match postcard::to_slice(value, &mut medium) {
+        Ok(bytes) => Ok(bytes.to_vec()),
+        Err(_) => postcard::to_stdvec(value),
+    }
 }
 
 /// Checks that `bytes`, encoded from a value of shape `written`, decode to the same shape.

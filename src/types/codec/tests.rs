@@ -288,3 +288,10 @@ fn huge_numbers_of_empty_elements_are_refused() {
     let replies = vec![(); 100_000];
     assert!(checked::encode_to_bytes(&replies, Limits::response(1)).is_ok());
 }
+
+#[test]
+fn values_near_the_size_of_each_buffer_round_trip() {
+    for len in (252..258).chain(2044..2050) {
+        accepted(&"x".repeat(len));
+    }
+}

@@ -13,6 +13,7 @@ use super::CodecError;
 use super::limits::{Fault, Limits};
 use super::reader;
 use super::shape::{self, Shape};
+use super::short_lived;
 
 /// Values up to this size are encoded on the stack.
 const SHORT_LEN: usize = 256;
@@ -26,6 +27,17 @@ where
 {
     let check = |bytes: &[u8], shape| verify::<T>(bytes, shape, limits);
     write(value, limits, check, into_bytes)
+}
+
+/// Like [`encode_to_bytes`], for bytes that are [`short_lived`].
+pub(crate) fn encode_short_lived<T>(value: &T, limits: Limits) -> Result<Bytes, CodecError>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let check = |bytes: &[u8], shape| verify::<T>(bytes, shape, limits);
+    write(value, limits, check, |bytes| {
+        short_lived::copy(&bytes).unwrap_or_else(|| into_bytes(bytes))
+    })
 }
 
 /// Like [`encode_to_bytes`], but appends to `out`.

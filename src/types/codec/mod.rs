@@ -11,6 +11,7 @@ pub(crate) mod inspector;
 mod limits;
 mod reader;
 mod shape;
+pub(crate) mod short_lived;
 
 use core::fmt;
 use core::ops::{Deref, RangeBounds};

@@ -138,10 +138,10 @@ impl<M: StateMachine> NodeExecutor<M> {
             name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
         let (slot, reply) = if payload.is_group {
             let applied = client.attempt_encoded(name, payload, ReplyTo::GROUP).await?;
-            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
+            (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         } else {
             let applied = client.attempt_encoded(name, payload, ReplyTo::COMMAND).await?;
-            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
+            (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         };
 
         match reply {

@@ -25,7 +25,7 @@ use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter}
 use crate::runtime::pipeline::run::Retry;
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::wire::payload::{self, Payload};
-use crate::types::codec::CommandCodec;
+use crate::types::codec::{CommandCodec, short_lived};
 use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::types::machine::StateMachine;
 use crate::types::machine::catalog;
@@ -572,6 +572,7 @@ const COPIED_LEN_MAX: usize = 64;
 /// A payload kept for a retry.
 enum RetryPayload {
     Copied(u8, [u8; COPIED_LEN_MAX]),
+    InBlock(Payload),
     Shared(Payload),
 }
 
@@ -584,7 +585,10 @@ impl RetryPayload {
                 prefix.copy_from_slice(bytes);
                 Self::Copied(len, copy)
             }
-            _ => Self::Shared(payload.clone()),
+            _ => match short_lived::copy(bytes) {
+                Some(bytes) => Self::InBlock(Payload { bytes, ..*payload }),
+                None => Self::Shared(payload.clone()),
+            },
         }
     }
 
@@ -592,6 +596,10 @@ impl RetryPayload {
         match self {
             Self::Copied(len, copy) => {
                 Payload::one(Bytes::copy_from_slice(&copy[..usize::from(*len)]))
+            }
+            // The log must not keep the block.
+            Self::InBlock(payload) => {
+                Payload { bytes: Bytes::copy_from_slice(&payload.bytes), ..*payload }
             }
             Self::Shared(payload) => payload.clone(),
         }

@@ -22,6 +22,11 @@ use crate::types::error::{ClientError, Rejection, Uncertainty};
 pub(crate) trait Channel: Send + Sync {
     /// Sends a call, and retries it as its kind allows until the timeout.
     async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome;
+
+    /// Returns the connection, if [`Channel::call`] only passes calls to it.
+    fn as_connection(&self) -> Option<&Connection> {
+        None
+    }
 }
 
 /// The handle of the task that keeps a link to some node. The task ends when this is dropped.
@@ -95,6 +100,10 @@ impl Connection {
 impl Channel for Connection {
     async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
         self.send(kind, timeout).await
+    }
+
+    fn as_connection(&self) -> Option<&Connection> {
+        Some(self)
     }
 }
 

@@ -27,7 +27,7 @@ use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
 use crate::low_level::remote::wire::Done;
 use crate::runtime::compat::without_defaults;
 use crate::runtime::wire::payload::Payload;
-use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
+use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked, short_lived};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::{Applied, Consistency, Delivery};
@@ -252,10 +252,22 @@ impl<M: StateMachine> RemoteClient<M> {
     /// Sends commands. If the node lacks fields that hold their defaults, sends the commands again
     /// without them, so each attempt is shorter than the last. Rule U7.
     async fn call_with_commands(&self, mut kind: CallKind) -> Result<Done, ClientError> {
-        let Some(inspector) = self.codec.inspector() else { return self.call(kind).await };
+        let connection = self.channel.as_connection();
+        // Another channel may pass the bytes to a local replica, whose log would keep the block.
+        if connection.is_some()
+            && let CallKind::ExactlyOnce(payload) = &mut kind
+            && let Some(bytes) = short_lived::copy(&payload.bytes)
+        {
+            payload.bytes = bytes;
+        }
+
         loop {
-            let outcome = self.call(kind.clone()).await;
+            let outcome = match connection {
+                Some(connection) => connection.send(kind.clone(), self.timeout).await,
+                None => self.call(kind.clone()).await,
+            };
             if let Err(ClientError::Rejected(Rejection::Unsupported(why))) = &outcome
+                && let Some(inspector) = self.codec.inspector()
                 && let CallKind::ExactlyOnce(payload)
                 | CallKind::AtMostOnce(payload)
                 | CallKind::InSession(_, payload) = &mut kind

@@ -148,8 +148,20 @@ pub(crate) fn exact_program<T: 'static>() -> Option<u64> {
     Some(program::<T>()? ^ u64::from(checksum))
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The CPU time that the states of a simulated test claim to have used.
+    pub(crate) static SIMULATED_CPU_TIME: core::cell::Cell<Duration> =
+        const { core::cell::Cell::new(Duration::ZERO) };
+}
+
 /// Returns the CPU time of this thread. Computing takes no time in a simulated process.
 pub(crate) fn cpu_time() -> Duration {
+    #[cfg(test)]
+    if paxos_env::is_simulated() {
+        return SIMULATED_CPU_TIME.get();
+    }
+
     if paxos_env::is_simulated() { Duration::ZERO } else { real_cpu_time() }
 }
 

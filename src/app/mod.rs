@@ -168,8 +168,8 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Return `Some(self.clone())` if the state is copy-on-write, as the persistent collections of
     /// the crate `rpds` are. A deep clone gains nothing.
     ///
-    /// With `None`, the default, the replicas pause for their snapshots one at a time, and together
-    /// for a comparison. Health warns of a pause above 100 ms, as `state_pauses`.
+    /// With `None`, the default, the replicas pause for their snapshots one at a time, and all but
+    /// one for a comparison. Health warns of a pause above 100 ms, as `state_pauses`.
     fn fork(&self) -> Option<Self> {
         None
     }

@@ -16,6 +16,9 @@ use crate::runtime::mailbox::{ApplyMsg, AuditEvent, OpenRequest, SnapshotJob};
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::frame::HostFrame;
 
+/// Clients count as using one member if it takes this share of the batches of requests.
+const BUSIEST_PERCENT: u64 = 80;
+
 impl Group for Driver {
     fn id(&self) -> ReplicaId {
         self.id
@@ -91,6 +94,14 @@ impl Group for Driver {
         self.repair.is_fetching()
     }
 
+    fn busiest(&self) -> Option<ReplicaId> {
+        let batches = &self.turns.batches;
+        let total: u64 = batches.values().sum();
+        let (id, _) = batches.iter().find(|(_, count)| **count * 100 >= total * BUSIEST_PERCENT)?;
+        // A diverged leader serves again only after a check.
+        (!self.shared.is_diverged()).then_some(*id)
+    }
+
     fn timeouts(&self) -> Timeouts {
         Timeouts {
             heartbeat: self.config.heartbeat_interval,
@@ -101,6 +112,13 @@ impl Group for Driver {
 }
 
 impl Driver {
+    /// Counts a batch of requests from a member's clients, so that long checks can leave it out.
+    pub(super) fn note_requests_at(&mut self, id: ReplicaId) {
+        if self.leads && self.audit_subject() == Some(Subject::App) {
+            *self.turns.batches.entry(id).or_default() += 1;
+        }
+    }
+
     /// Returns `None` if the node takes no part in audits.
     pub(super) fn read_audit<T>(&self, read: impl FnOnce(&Audit) -> T) -> Option<T> {
         Some(self.shared.audit.get()?.read(read))
@@ -235,6 +253,8 @@ impl Driver {
         {
             if proposal.check > Slot::ZERO {
                 self.repair.note_verdict(&proposal.asked, &proposal.actions);
+            } else {
+                self.turns.batches.clear();
             }
             if let Some(repeated) = proposal.repeated {
                 self.propose_markers(&proposal, &[repeated], now);

@@ -379,6 +379,7 @@ impl Driver {
         } else if is_full {
             self.refuse_all(&[forwarded], Refusal::Busy);
         } else {
+            self.note_requests_at(from);
             self.queue.push_forwarded(forwarded, batch, now);
         }
     }

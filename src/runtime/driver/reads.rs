@@ -39,6 +39,7 @@ impl Driver {
             return;
         }
 
+        self.note_requests_at(self.id);
         let mut requests = core::mem::take(&mut self.intake.requests);
         if self.shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed) {
             for request in requests.drain(..) {
@@ -145,6 +146,7 @@ impl Driver {
     /// Handles a follower's request for a read index.
     pub(super) fn on_read_index_request(&mut self, peer_read: PeerRead, now: Time) {
         self.commit_delay.on_peer_request(now);
+        self.note_requests_at(peer_read.peer);
         match self.replica.read(now) {
             Ok(ticket) => {
                 self.trace(now, || Event::ReadAsked { ticket: ticket.number() });

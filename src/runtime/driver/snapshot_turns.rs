@@ -5,6 +5,7 @@
 //! has no leader that gives turns, or has waited too long.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
 
@@ -26,6 +27,8 @@ pub(super) struct Turns {
     pub(super) is_encoding: bool,
     /// Whether it has yet to serialize a record in this turn.
     pub(super) is_recording: bool,
+    /// As leader, the batches of requests that each member has taken since the last check.
+    pub(super) batches: BTreeMap<ReplicaId, u64>,
 }
 
 /// This replica's request for a turn.

@@ -121,7 +121,9 @@ async fn long_comparisons_leave_each_follower_out_in_turn() {
     control.hashes_slowly.store(true, SeqCst);
 
     let counts_differ = async || {
-        nodes[0].execute(()).await.ok()?;
+        for node in &nodes {
+            node.execute(()).await.ok()?;
+        }
         let mut checks: Vec<_> =
             nodes.iter().map(|node| node.node().unwrap().metrics().state_checks).collect();
         checks.sort_unstable();

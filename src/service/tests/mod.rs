@@ -27,6 +27,7 @@ mod routing;
 mod shortages;
 mod support;
 mod transports;
+mod upkeep;
 
 use core::time::Duration;
 use std::collections::HashMap;

@@ -31,6 +31,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENCE_GRACE: Duration = Duration::from_secs(1);
 /// A check with a replay may take this many times as long as another.
 const REPLAY_PATIENCE: u32 = 100;
+/// The most checks in a row that leave out one replica.
+const OMISSIONS_MAX: u32 = 3;
 
 /// The markers that the leader puts in one slot.
 #[derive(Debug)]
@@ -43,7 +45,7 @@ pub(crate) struct Proposal {
     /// An action for one more slot, because a copy must be of a later slot than the tables that it
     /// replaces. If that fails, the next check provides the slot.
     pub(crate) repeated: Option<(ReplicaId, Action)>,
-    is_partial: bool,
+    left_out: Option<ReplicaId>,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,8 @@ pub(super) struct Auditor {
     covered: Slot,
     /// The replicas that the last check asked.
     asked: BTreeMap<ReplicaId, Incarnation>,
+    /// The replica that the last check left out, and how many checks in a row have done so.
+    left_out: Option<(ReplicaId, u32)>,
     /// The incarnation of each peer that any check asked last.
     seen: BTreeMap<ReplicaId, Incarnation>,
     /// The running peers for which the last check has waited in vain.
@@ -298,7 +302,9 @@ impl Auditor {
         let committed = group.committed();
         if matches!(self.step, Step::Idle)
             && (committed > Slot::ZERO && group.audited_peers().next().is_some() || is_diverged)
-            && (committed > self.covered || has_peer_outside(&self.asked))
+            && (committed > self.covered
+                || has_peer_outside(&self.asked)
+                || self.omissions(group.id()) > 0)
         {
             self.step = self.schedule(now);
         }
@@ -354,8 +360,8 @@ impl Auditor {
         let is_awaited = |(peer, incarnation)| {
             self.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
         };
-        let lacks_reports =
-            !reports.contains_key(&group.id()) || group.audited_peers().any(is_awaited);
+        let lacks_own = self.omissions(group.id()) == 0 && !reports.contains_key(&group.id());
+        let lacks_reports = lacks_own || group.audited_peers().any(is_awaited);
         if lacks_reports {
             if now.since(began) < self.patience(group, check) {
                 return self.verify_early(group, outputs, now);
@@ -407,9 +413,14 @@ impl Auditor {
             if actions.is_empty() { Step::Idle } else { Step::Deciding(slot, actions, next) };
     }
 
-    /// Returns a peer that keeps serving during a long check of a busy group. The last check covered
-    /// it, and so will the next.
-    fn peer_to_leave_out(&self, group: &impl Group, depth: Depth) -> Option<ReplicaId> {
+    /// Returns how many of the last checks in a row have left out a replica.
+    fn omissions(&self, id: ReplicaId) -> u32 {
+        self.left_out.filter(|(left_out, _)| *left_out == id).map_or(0, |(_, count)| count)
+    }
+
+    /// Returns a replica that keeps serving during a long check of a busy group: the one that
+    /// clients use, or else a peer that the last check covered.
+    fn replica_to_leave_out(&self, group: &impl Group, depth: Depth) -> Option<ReplicaId> {
         let is_routine = depth == Depth::Quick && self.covered > Slot::ZERO;
         let is_busy = group.committed() > self.covered;
         let peers = group.peers().len();
@@ -418,8 +429,15 @@ impl Auditor {
             return None;
         }
 
+        // After a restart or a missed report, the next check includes the leader.
+        let is_steady = group.audited_peers().all(|(peer, incarnation)| {
+            self.seen.get(&peer) == Some(&incarnation)
+                && (self.asked.contains_key(&peer) || self.omissions(peer) > 0)
+        });
+        let busiest = group.busiest().filter(|id| is_steady && self.omissions(*id) < OMISSIONS_MAX);
+
         let was_covered = |(peer, incarnation): &_| self.asked.get(peer) == Some(incarnation);
-        group.audited_peers().find(was_covered).map(|(peer, _)| peer)
+        busiest.or_else(|| group.audited_peers().find(was_covered).map(|(peer, _)| peer))
     }
 
     /// Returns the check or the verdict that is due.
@@ -435,12 +453,12 @@ impl Auditor {
                 // A peer that missed the last check would be awaited for as long as a replay.
                 asked.retain(|id, _| depth != Depth::Replay || self.asked.contains_key(id));
                 asked.insert(group.id(), group.incarnation());
-                let left_out = self.peer_to_leave_out(group, depth);
-                let is_partial = left_out.is_some_and(|peer| asked.remove(&peer).is_some());
+                let left_out = self.replica_to_leave_out(group, depth);
+                let left_out = left_out.filter(|id| asked.remove(id).is_some());
 
                 let actions = asked.keys().map(|id| understood((*id, Action::Check(depth))));
                 let actions = actions.collect();
-                Some(Proposal { check: Slot::ZERO, asked, actions, repeated: None, is_partial })
+                Some(Proposal { check: Slot::ZERO, asked, actions, repeated: None, left_out })
             }
             Step::Deciding(check, ref actions, _) => {
                 let request = actions.iter().find(|(_, action)| *action == Action::Snapshot);
@@ -449,7 +467,7 @@ impl Auditor {
                     asked: self.asked.clone(),
                     actions: actions.iter().copied().map(understood).collect(),
                     repeated: request.copied().filter(|_| self.subject == Subject::Tables),
-                    is_partial: false,
+                    left_out: None,
                 })
             }
             Step::Idle | Step::Scheduled(..) | Step::Collecting(_) => None,
@@ -468,12 +486,13 @@ impl Auditor {
                 self.seen.extend(&proposal.asked);
                 self.seen.retain(|id, _| group.peers().contains(id));
                 self.asked = proposal.asked;
+                self.left_out = proposal.left_out.map(|id| (id, self.omissions(id) + 1));
                 self.covered = slot;
                 self.step = Step::Collecting(Check {
                     slot,
                     depth,
                     began: now,
-                    is_partial: proposal.is_partial,
+                    is_partial: proposal.left_out.is_some(),
                     has_verified: false,
                     reports: BTreeMap::new(),
                 });

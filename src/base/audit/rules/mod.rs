@@ -97,6 +97,11 @@ pub(crate) trait Group {
     fn is_repairing(&self) -> bool;
     fn timeouts(&self) -> Timeouts;
 
+    /// Returns the member that has taken nearly all requests since the last check, if there is one.
+    fn busiest(&self) -> Option<ReplicaId> {
+        None
+    }
+
     fn members(&self) -> impl Iterator<Item = ReplicaId> {
         self.peers().iter().copied().chain([self.id()])
     }

@@ -1,0 +1,159 @@
+//! When and where a costly state is compared, recorded and saved.
+
+use core::any::type_name;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use serde::Serializer;
+
+use super::audits::{alarm, confirmed, shared};
+use super::*;
+use crate::app::inspect::SIMULATED_CPU_TIME;
+use crate::service::TestCluster;
+
+/// Comparisons are 50 times this apart.
+const HASH_COST: Duration = Duration::from_millis(30);
+const ENCODING_COST: Duration = Duration::from_millis(120);
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Kind {
+    #[default]
+    Small,
+    Pausing,
+    Forking,
+}
+
+/// What a test sees and changes of one replica's state.
+#[derive(Default)]
+struct Probe {
+    kind: Kind,
+    hashes: AtomicU64,
+    encodings: AtomicU64,
+    corruption: AtomicU64,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(transparent)]
+struct Costly {
+    count: u64,
+    #[serde(skip)]
+    probe: Arc<Probe>,
+}
+
+impl Costly {
+    fn new(kind: Kind) -> Self {
+        Self { count: 0, probe: Arc::new(Probe { kind, ..Probe::default() }) }
+    }
+
+    fn spend(&self, passes: &AtomicU64, cost: Duration) {
+        passes.fetch_add(1, Ordering::Relaxed);
+        if self.probe.kind != Kind::Small {
+            SIMULATED_CPU_TIME.set(SIMULATED_CPU_TIME.get() + cost);
+        }
+    }
+}
+
+impl Serialize for Costly {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if type_name::<S>().contains("::fields::") {
+            self.spend(&self.probe.hashes, HASH_COST);
+        } else if !type_name::<S>().contains("::footprint::") {
+            self.spend(&self.probe.encodings, ENCODING_COST);
+        }
+        self.count.serialize(serializer)
+    }
+}
+
+impl App for Costly {
+    type Command = String;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, _: String) {
+        self.count += 1 + self.probe.corruption.swap(0, Ordering::Relaxed);
+    }
+
+    fn fork(&self) -> Option<Self> {
+        (self.probe.kind == Kind::Forking).then(|| self.clone())
+    }
+}
+
+/// Starts three nodes that know their costs and have spent their burst. The first one leads.
+async fn warmed_up(kind: Kind) -> (TestCluster, Vec<AppNode<Costly>>) {
+    let cluster = TestCluster::new(3).unwrap();
+    let mut nodes = cluster.start(|| Costly::new(kind)).await.unwrap();
+    write_for(&nodes, 12).await;
+    nodes.sort_by_key(|node| node.leader() != node.id());
+    (cluster, nodes)
+}
+
+async fn write_for(nodes: &[AppNode<Costly>], seconds: u64) {
+    for _ in 0..seconds * 4 {
+        let commands = nodes.iter().map(|node| node.execute(String::new()));
+        futures::future::try_join_all(commands).await.unwrap();
+        sleep(Duration::from_millis(250)).await;
+    }
+}
+
+fn checks(node: &AppNode<Costly>) -> u64 {
+    node.node().unwrap().metrics().state_checks
+}
+
+async fn probe_of(node: &AppNode<Costly>) -> Arc<Probe> {
+    node.read(|state: &Costly| Arc::clone(&state.probe)).await.unwrap()
+}
+
+/// Counts each node's comparisons while clients use one node.
+async fn checks_while_using(nodes: &[AppNode<Costly>], used: usize) -> Vec<u64> {
+    write_for(&nodes[used..=used], 2).await;
+    let before: Vec<_> = nodes.iter().map(checks).collect();
+    write_for(&nodes[used..=used], 24).await;
+    nodes.iter().zip(before).map(|(node, before)| checks(node) - before).collect()
+}
+
+#[test]
+fn replica_that_clients_use_pauses_for_every_fourth_comparison() {
+    simulate(async {
+        let (_cluster, nodes) = warmed_up(Kind::Pausing).await;
+        for used in [1, 0] {
+            let counts = checks_while_using(&nodes, used).await;
+            let all = counts.iter().sum::<u64>() / 2;
+            assert!(all >= 15 && counts[used].abs_diff(all / 4) <= 1, "{used}: {counts:?}");
+        }
+
+        // Once commands stop, no replica stays left out.
+        for node in &nodes {
+            confirmed(&shared(node)).await;
+        }
+    });
+}
+
+#[test]
+fn comparisons_without_a_long_pause_leave_out_no_replica() {
+    for kind in [Kind::Small, Kind::Forking] {
+        simulate(async {
+            let (_cluster, nodes) = warmed_up(kind).await;
+            let counts = checks_while_using(&nodes, 0).await;
+            let is_complete = |count: &u64| *count >= 15 && count.abs_diff(counts[0]) <= 1;
+            assert!(counts.iter().all(is_complete), "{counts:?}");
+        });
+    }
+}
+
+#[test]
+fn divergence_of_the_replica_that_clients_use_is_found_within_four_comparisons() {
+    simulate(async {
+        let (_cluster, nodes) = warmed_up(Kind::Pausing).await;
+        write_for(&nodes[..1], 2).await;
+        probe_of(&nodes[0]).await.corruption.store(1000, Ordering::Relaxed);
+
+        let found = async {
+            while alarm(&shared(&nodes[0])).is_none() {
+                // The repair may cost a command its reply.
+                let _ = nodes[0].execute(String::new()).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(HASH_COST * 200 + Duration::from_secs(1), found).await.unwrap();
+        assert!(nodes[1..].iter().all(|node| alarm(&shared(node)).is_none()));
+    });
+}

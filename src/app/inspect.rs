@@ -5,7 +5,7 @@ use core::hash::{Hash as _, Hasher as _};
 use core::time::Duration;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, PoisonError};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -15,6 +15,8 @@ use serde::de::DeserializeOwned;
 
 use super::App;
 use super::image::NESTING_MAX;
+use super::record::LiveState;
+use super::upkeep::Urgency;
 use crate::base::audit::{Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection};
 use crate::runtime::worker::thread::on_thread;
 use crate::types::codec::CodecError;
@@ -27,27 +29,31 @@ const COPIES_MAX: usize = 32;
 /// The start of an executable holds its build id and the sizes of its sections.
 const EXECUTABLE_HEAD_BYTES: u64 = 256 << 10;
 
-impl<A: App> Inspect for Arc<RwLock<A>> {
+impl<A: App> Inspect for LiveState<A> {
     fn inspect(&self, depth: Depth) -> BoxFuture<'static, io::Result<Inspection>> {
-        let state = Arc::clone(self);
+        let state = Arc::clone(&self.state);
+        let upkeep = Arc::clone(&self.upkeep);
+        let urgency = if depth == Depth::Quick { self.urgency } else { Urgency::Awaited };
         let inspect = move || {
             let began = cpu_time();
             let state = state.read().unwrap_or_else(PoisonError::into_inner);
             let explicit = state.digest().map(|digest| digest.0);
-            let (fingerprint, paths) =
-                fingerprint(&*state, explicit, depth).map_err(io::Error::other)?;
+            let hash = || fingerprint(&*state, explicit, depth);
+            // The cost of an app's own digest says nothing about that of a pass.
+            let hashed = if explicit.is_some() { hash() } else { upkeep.run(urgency, hash).0 };
+            let (fingerprint, paths) = hashed.map_err(io::Error::other)?;
             Ok(Inspection { fingerprint, paths, cost: cpu_time().saturating_sub(began) })
         };
         on_thread(inspect).boxed()
     }
 
     fn fork(&self) -> Option<Box<dyn Inspect>> {
-        let fork = self.read().unwrap_or_else(PoisonError::into_inner).fork()?;
-        Some(Box::new(Arc::new(RwLock::new(fork))))
+        let fork = self.state.read().unwrap_or_else(PoisonError::into_inner).fork()?;
+        Some(Box::new(self.with_fork(fork)))
     }
 
     fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>> {
-        let state = Arc::clone(self);
+        let state = Arc::clone(&self.state);
         let dump = move || {
             encode(&*state.read().unwrap_or_else(PoisonError::into_inner)).map_err(io::Error::other)
         };

@@ -12,6 +12,7 @@ mod read;
 pub(crate) mod record;
 mod replicated;
 mod reply;
+mod upkeep;
 
 use std::time::SystemTime;
 

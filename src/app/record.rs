@@ -14,6 +14,7 @@ use paxos_env::thread;
 
 use super::image::{self, NESTING_MAX};
 use super::inspect::{cpu_time, encode, program, summarize, summarize_restored};
+use super::upkeep::{Upkeep, Urgency};
 use super::{App, Replicated, footprint};
 use crate::base::audit::{Capture, Fingerprint, Measurement, Replayable};
 use crate::types::codec::CodecError;
@@ -98,14 +99,26 @@ fn name(path: &str) -> String {
     if path.is_empty() { "self" } else { path }.to_owned()
 }
 
-/// The state of a running [`Replicated`].
+/// The state of a running [`Replicated`], or a fork of it.
 pub(super) struct LiveState<A> {
     pub(super) state: Arc<RwLock<A>>,
     pub(super) slot: Arc<AtomicU64>,
     pub(super) drop_fields: Vec<String>,
+    pub(super) upkeep: Arc<Upkeep>,
+    pub(super) urgency: Urgency,
 }
 
 impl<A> LiveState<A> {
+    pub(super) fn with_fork(&self, fork: A) -> Self {
+        Self {
+            state: Arc::new(RwLock::new(fork)),
+            slot: Arc::new(AtomicU64::new(self.slot.load(Ordering::Relaxed))),
+            drop_fields: Vec::new(),
+            upkeep: Arc::clone(&self.upkeep),
+            urgency: Urgency::Background,
+        }
+    }
+
     fn lock(&self) -> io::Result<RwLockReadGuard<'_, A>> {
         for _ in 0..LOCK_ATTEMPTS {
             match self.state.try_read() {
@@ -128,16 +141,14 @@ impl<A: App> Replayable for LiveState<A> {
     }
 
     fn fork(&self) -> Option<Box<dyn Replayable>> {
-        let state = Arc::new(RwLock::new(self.lock().ok()?.fork()?));
-        let slot = Arc::new(AtomicU64::new(self.slot().number()));
-        Some(Box::new(Self { state, slot, drop_fields: Vec::new() }))
+        let fork = self.lock().ok()?.fork()?;
+        Some(Box::new(self.with_fork(fork)))
     }
 
     fn capture(&self) -> io::Result<Capture> {
         let state = self.lock()?;
-        let began = cpu_time();
-        let record = of(&*state).map_err(io::Error::other)?;
-        Ok(Capture { slot: self.slot(), record, cost: cpu_time().saturating_sub(began) })
+        let (record, cost) = self.upkeep.run(self.urgency, || of(&*state));
+        Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
     }
 
     fn measure(&self, values_max: u64) -> Option<Measurement> {

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos_core::ids::{LogClock, Slot};
 
-use super::inspect::cpu_time;
 use super::record::LiveState;
+use super::upkeep::{Upkeep, Urgency};
 use super::{Answer, App, Context, QueryHandler, Read, Reply, due_clock, image};
 use crate::base::audit::{Pauses, StateAccess, Subject};
 use crate::runtime::worker::thread::on_thread;
@@ -41,6 +41,7 @@ pub struct Replicated<A> {
     queries: QueryHandler<A>,
     drop_fields: Vec<String>,
     pauses: Arc<Pauses>,
+    upkeep: Arc<Upkeep>,
 }
 
 impl<A: App> Replicated<A> {
@@ -55,6 +56,7 @@ impl<A: App> Replicated<A> {
             queries: QueryHandler::new(),
             drop_fields: Vec::new(),
             pauses: Arc::default(),
+            upkeep: Arc::default(),
         }
     }
 
@@ -169,39 +171,45 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     fn state_access(&self) -> Option<StateAccess> {
-        let replayable = Arc::new(LiveState {
+        let live = || LiveState {
             state: self.shared_state(),
             slot: Arc::clone(&self.slot),
             drop_fields: self.drop_fields.clone(),
-        });
+            upkeep: Arc::clone(&self.upkeep),
+            urgency: Urgency::Awaited,
+        };
+        let replayable = Arc::new(live());
         let pauses = Arc::clone(&self.pauses);
-        let inspector = Box::new(self.shared_state());
+        let inspector = Box::new(live());
         Some(StateAccess { subject: Subject::App, inspector, replayable, pauses })
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let clock = self.clock;
+        let upkeep = Arc::clone(&self.upkeep);
         if let Some(fork) = self.state().fork() {
-            let verified = on_thread(move || {
+            let finish = move || {
                 let image = image::encode(&fork, clock)?;
                 // Commands copy every part that they change for as long as the fork exists.
                 drop(fork);
                 image::finish::<A>(image)
-            });
+            };
+            let verified = on_thread(move || upkeep.run(Urgency::Background, finish).0);
             return Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed());
         }
 
         let state = Arc::clone(&self.state);
         let encode = move || {
-            let began = cpu_time();
-            let image =
-                image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock)?;
-            Ok((image, cpu_time().saturating_sub(began)))
+            let state = state.read().unwrap_or_else(PoisonError::into_inner);
+            let (image, cost) = upkeep.run(Urgency::Awaited, || image::encode(&*state, clock));
+            Ok((image?, cost))
         };
         let (image, cost) = on_thread(encode).await.map_err(SnapshotError::Io)?;
         self.pauses.on_serialized(image.len(), cost);
 
-        let verified = on_thread(move || image::finish::<A>(image));
+        let upkeep = Arc::clone(&self.upkeep);
+        let finish = move || image::finish::<A>(image);
+        let verified = on_thread(move || upkeep.run(Urgency::Background, finish).0);
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }
 

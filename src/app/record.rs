@@ -151,6 +151,10 @@ impl<A: App> Replayable for LiveState<A> {
         Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
     }
 
+    fn snapshot_cost(&self) -> Duration {
+        self.upkeep.snapshot_cost()
+    }
+
     fn measure(&self, values_max: u64) -> Option<Measurement> {
         let state = self.lock().ok()?;
         let began = cpu_time();

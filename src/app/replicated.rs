@@ -9,6 +9,7 @@
 use core::fmt;
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use async_trait::async_trait;
@@ -194,7 +195,7 @@ impl<A: App> StateMachine for Replicated<A> {
                 drop(fork);
                 image::finish::<A>(image)
             };
-            let verified = on_thread(move || upkeep.run(Urgency::Background, finish).0);
+            let verified = on_thread(move || upkeep.finish_snapshot(Duration::ZERO, finish));
             return Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed());
         }
 
@@ -209,7 +210,7 @@ impl<A: App> StateMachine for Replicated<A> {
 
         let upkeep = Arc::clone(&self.upkeep);
         let finish = move || image::finish::<A>(image);
-        let verified = on_thread(move || upkeep.run(Urgency::Background, finish).0);
+        let verified = on_thread(move || upkeep.finish_snapshot(cost, finish));
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }
 

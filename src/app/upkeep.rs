@@ -33,6 +33,7 @@ pub(super) struct Upkeep(Mutex<Costs>);
 #[derive(Debug, Default)]
 struct Costs {
     last_pass: Duration,
+    last_snapshot: Duration,
     normal_passes_left: u32,
 }
 
@@ -67,6 +68,17 @@ impl Upkeep {
         let cost = cpu_time().saturating_sub(used_before);
         self.costs().note_pass(cost, time::now().saturating_duration_since(began));
         (result, cost)
+    }
+
+    /// Runs the background part of a snapshot that has already taken `spent`.
+    pub(super) fn finish_snapshot<T>(&self, spent: Duration, pass: impl FnOnce() -> T) -> T {
+        let (result, cost) = self.run(Urgency::Background, pass);
+        self.costs().last_snapshot = spent + cost;
+        result
+    }
+
+    pub(super) fn snapshot_cost(&self) -> Duration {
+        self.costs().last_snapshot
     }
 }
 

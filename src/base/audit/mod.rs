@@ -87,6 +87,10 @@ pub(crate) trait Replayable: Send + Sync {
     fn image(&self) -> io::Result<Vec<u8>>;
     /// Returns a second state machine, with the state of an image.
     fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
+    /// Returns the CPU time of the last snapshot, or zero if that is unknown.
+    fn snapshot_cost(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Gives the audit to a state that stores itself when it is closed. Rule H20.
     fn observe(&self, _audit: &Arc<SharedAudit>) {}
     /// Returns the last slot in which a command of this state has panicked, or zero. Rule H22.

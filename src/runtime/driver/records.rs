@@ -38,6 +38,10 @@ enum Step {
 }
 
 impl RecordSchedule {
+    pub(super) fn snapshot_cost(&self) -> Duration {
+        self.recorder.state().snapshot_cost()
+    }
+
     pub(super) fn wake_at(&self) -> Option<Time> {
         match self.step {
             Step::Scheduled { at, .. } | Step::AwaitingTurn { retry_at: at, .. } => Some(at),

@@ -585,6 +585,9 @@ impl Driver {
             return self.finish_image(result, now);
         }
 
+        if let Some(records) = &self.records {
+            self.snapshots.maker.cost = records.snapshot_cost();
+        }
         self.snapshots.maker.finish(result, self.id, &self.shared.meters, now);
         self.report_snapshot(result);
         self.snapshots.maker.answer(result);

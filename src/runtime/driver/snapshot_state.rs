@@ -41,6 +41,11 @@ const DAMAGE_MEMORY: Duration = Duration::from_secs(600);
 /// look dead, and chunks in flight would be requested again. The rate drops to a quarter while the
 /// state machine has slots to apply.
 const CHUNKS_PER_TIMEOUT: u128 = 8;
+/// Snapshots that take more CPU time than this are spaced to take one part in [`CPU_SHARE`] of a core.
+const COSTLY: Duration = Duration::from_millis(100);
+const CPU_SHARE: u32 = 20;
+/// The log may grow to this many times its usual size meanwhile. The journal's budget still applies.
+const LOG_FACTOR_MAX: u64 = 8;
 
 /// The state of making a snapshot.
 #[derive(Debug)]
@@ -58,6 +63,8 @@ pub(super) struct Maker {
     pub(super) last_at: Time,
     pub(super) retry: Retry,
     pub(super) took: Duration,
+    /// The CPU time of an app's last snapshot.
+    pub(super) cost: Duration,
     pub(super) failed: Option<String>,
     pub(super) made: u64,
 }
@@ -72,6 +79,7 @@ impl Maker {
             last_at: now,
             retry: Retry::new(RETRY_AFTER),
             took: Duration::ZERO,
+            cost: Duration::ZERO,
             failed: None,
             made: 0,
         }
@@ -375,6 +383,10 @@ impl Snapshots {
         if applied <= slot || applied < self.included || !self.maker.retry.is_due(now) {
             return false;
         }
+
+        let Maker { cost, last_at, .. } = self.maker;
+        let is_early = cost > COSTLY && now.since(last_at) < cost * CPU_SHARE;
+        let bytes = if is_early { bytes.saturating_mul(LOG_FACTOR_MAX) } else { bytes };
 
         let is_sending = self.senders.lowest().is_some();
         let has_grown_since = |log: &LogBytes, slot: Slot| {

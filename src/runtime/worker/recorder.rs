@@ -94,7 +94,7 @@ impl Recorder {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn state(&self) -> Arc<dyn Replayable> {
+    pub(crate) fn state(&self) -> Arc<dyn Replayable> {
         Arc::clone(&self.lock_state())
     }
 

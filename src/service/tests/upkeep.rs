@@ -157,3 +157,28 @@ fn divergence_of_the_replica_that_clients_use_is_found_within_four_comparisons()
         assert!(nodes[1..].iter().all(|node| alarm(&shared(node)).is_none()));
     });
 }
+
+#[test]
+fn costly_snapshots_wait_for_their_time_or_for_eight_times_the_log() {
+    // A snapshot is due after two commands, and a costly one delays the next by 2.4 s.
+    for (kind, pause_millis, expected) in [
+        (Kind::Small, 100, 10..=20),
+        (Kind::Pausing, 50, 3..=3),
+        (Kind::Forking, 50, 3..=3),
+        (Kind::Pausing, 500, 6..=10),
+    ] {
+        simulate(async {
+            let mut settings = Settings::default();
+            settings.node.snapshot_log_bytes = 128 << 10;
+            let cluster = TestCluster::with_settings(1, settings).unwrap();
+            let node = cluster.start(|| Costly::new(kind)).await.unwrap().remove(0);
+            for _ in 0..40 {
+                node.execute("x".repeat(64 << 10)).await.unwrap();
+                sleep(Duration::from_millis(pause_millis)).await;
+            }
+
+            let made = node.node().unwrap().metrics().snapshots_made;
+            assert!(expected.contains(&made), "{made} snapshots, not {expected:?}");
+        });
+    }
+}

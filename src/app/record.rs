@@ -26,7 +26,11 @@ const LOCK_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) fn of<A: App>(state: &A) -> Result<Vec<u8>, CodecError> {
     let (fingerprint, _) = summarize(fields::of(state, NESTING_MAX)?);
-    let mut record = postcard::to_stdvec(&fingerprint).expect("a fingerprint is plain data");
+    of_hashed(state, &fingerprint)
+}
+
+fn of_hashed<A: App>(state: &A, fingerprint: &Fingerprint) -> Result<Vec<u8>, CodecError> {
+    let mut record = postcard::to_stdvec(fingerprint).expect("a fingerprint is plain data");
     cbor::append(state, NESTING_MAX, &mut record).map(|()| record)
 }
 
@@ -148,6 +152,13 @@ impl<A: App> Replayable for LiveState<A> {
     fn capture(&self) -> io::Result<Capture> {
         let state = self.lock()?;
         let (record, cost) = self.upkeep.run(self.urgency, || of(&*state));
+        Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
+    }
+
+    fn capture_hashed(&self, fingerprint: Fingerprint) -> io::Result<Capture> {
+        let state = self.lock()?;
+        let fingerprint = Fingerprint { program: None, ..fingerprint };
+        let (record, cost) = self.upkeep.run(self.urgency, || of_hashed(&*state, &fingerprint));
         Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
     }
 

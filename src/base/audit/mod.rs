@@ -79,6 +79,10 @@ pub(crate) trait Replayable: Send + Sync {
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Replayable>>;
     fn capture(&self) -> io::Result<Capture>;
+    /// Like [`Replayable::capture`], given the result of a quick check of this very state.
+    fn capture_hashed(&self, _fingerprint: Fingerprint) -> io::Result<Capture> {
+        self.capture()
+    }
     /// Returns `None` if the state has more than `values_max` values. Any stack is enough.
     fn measure(&self, values_max: u64) -> Option<Measurement>;
     /// Returns the path of a field in which the state differs from a record.

@@ -21,6 +21,9 @@ const INTERVAL: Duration = Duration::from_millis(750);
 const OVERHEAD: Duration = Duration::from_millis(100);
 /// The time over which unused budget accumulates.
 const BURST: Duration = Duration::from_secs(2);
+/// If records are further apart, a check in the second half of the wait makes the next one, so that
+/// the state is hashed once for both. The budget keeps their average rate.
+const LONG_SPACING: Duration = Duration::from_secs(4);
 
 pub(super) struct RecordSchedule {
     recorder: Arc<Recorder>,
@@ -28,6 +31,8 @@ pub(super) struct RecordSchedule {
     step: Step,
     /// Whether the next record may pause the replica for long, and so takes turns with its peers.
     needs_turn: bool,
+    /// How long before it is due a check may make the next record.
+    advance: Option<Duration>,
 }
 
 enum Step {
@@ -56,7 +61,8 @@ impl Driver {
         let step = Step::Idle { not_before: Time::ZERO };
         // A turn would wake a quiescent group, and most of those are small.
         let needs_turn = self.hosted.is_none();
-        self.records = Some(Box::new(RecordSchedule { recorder, budget, step, needs_turn }));
+        self.records =
+            Some(Box::new(RecordSchedule { recorder, budget, step, needs_turn, advance: None }));
     }
 
     pub(super) fn tend_records(&mut self, now: Time) {
@@ -65,9 +71,18 @@ impl Driver {
             Step::Idle { not_before } if schedule.recorder.is_outdated() => {
                 let at = schedule.budget.available_at(BURST, now).max(not_before);
                 schedule.budget.spend(OVERHEAD, now);
+                if let Some(advance) = schedule.advance {
+                    schedule.recorder.offer(at.before(advance));
+                }
                 schedule.step = Step::Scheduled { at, applied: self.shared.applied() };
             }
-            Step::Scheduled { at, applied } if at <= now => self.record_in_turn(applied, now),
+            Step::Scheduled { at, applied } if at <= now => {
+                if schedule.advance.is_none() || schedule.recorder.claim() {
+                    self.record_in_turn(applied, now);
+                } else {
+                    schedule.step = Step::Recording;
+                }
+            }
             Step::AwaitingTurn { applied, .. } => self.record_in_turn(applied, now),
             Step::Idle { .. } | Step::Scheduled { .. } | Step::Recording => {}
         }
@@ -95,6 +110,7 @@ impl Driver {
     pub(super) fn on_recorded(&mut self, pause: Duration, now: Time) {
         let Some(schedule) = &mut self.records else { return };
         schedule.budget.spend(pause.saturating_sub(OVERHEAD), now);
+        schedule.advance = (pause > LONG_SPACING).then_some(pause / 2);
         schedule.step = Step::Idle { not_before: now.after(INTERVAL) };
     }
 }

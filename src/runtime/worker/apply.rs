@@ -214,7 +214,7 @@ impl<M: StateMachine> Applier<M> {
                     }
                 }
                 Work::Image { above } => self.send_image(above).await?,
-                Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
+                Work::Record { is_idle } => Box::pin(self.record_state(is_idle, None)).await,
                 Work::Measure => Box::pin(self.measure_state()).await,
                 Work::Timer => self.send_timer_command(),
                 Work::Sync => self.begin_sync()?,

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use paxos_core::ids::{ClusterId, ReplicaId, Slot};
+use paxos_core::ids::{ClusterId, ReplicaId, Slot, Time};
 use paxos_env::fs;
 use tokio::sync::Semaphore;
 
@@ -66,6 +66,8 @@ pub(crate) struct Recorder {
     owner: Vec<u8>,
     recorded: AtomicU64,
     restores: AtomicU64,
+    /// The time from which a check may make the scheduled record, until someone claims that.
+    offered_from: Mutex<Option<Time>>,
     /// Locked while a file is written.
     is_finished: Mutex<bool>,
 }
@@ -87,7 +89,36 @@ impl Recorder {
         let restores = AtomicU64::new(0);
         let state = Mutex::new(state);
         let is_finished = Mutex::new(false);
-        Arc::new(Self { state, audit, shared, dir, owner, recorded, restores, is_finished })
+        let offered_from = Mutex::new(None);
+        Arc::new(Self {
+            state,
+            audit,
+            shared,
+            dir,
+            owner,
+            recorded,
+            restores,
+            offered_from,
+            is_finished,
+        })
+    }
+
+    fn lock_offer(&self) -> MutexGuard<'_, Option<Time>> {
+        self.offered_from.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a check at or after `from` make the scheduled record.
+    pub(crate) fn offer(&self, from: Time) {
+        *self.lock_offer() = Some(from);
+    }
+
+    pub(super) fn is_offered(&self, now: Time) -> bool {
+        self.lock_offer().is_some_and(|from| from <= now)
+    }
+
+    /// Returns whether the caller is the one to make the offered record.
+    pub(crate) fn claim(&self) -> bool {
+        self.lock_offer().take().is_some()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, Arc<dyn Replayable>> {

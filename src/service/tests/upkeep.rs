@@ -182,3 +182,35 @@ fn costly_snapshots_wait_for_their_time_or_for_eight_times_the_log() {
         });
     }
 }
+
+#[test]
+fn costly_records_use_the_hash_of_a_comparison() {
+    for kind in [Kind::Pausing, Kind::Forking] {
+        simulate(async {
+            let (_cluster, nodes) = warmed_up(kind).await;
+            let probe = probe_of(&nodes[0]).await;
+            let checks_before = checks(&nodes[0]);
+            probe.hashes.store(0, Ordering::Relaxed);
+            probe.encodings.store(0, Ordering::Relaxed);
+
+            // Records are 30 s apart.
+            write_for(&nodes[..1], 75).await;
+            let records = probe.encodings.load(Ordering::Relaxed);
+            assert!((2..=4).contains(&records), "{records}");
+            let hashes = probe.hashes.load(Ordering::Relaxed);
+            assert!(hashes.abs_diff(checks(&nodes[0]) - checks_before) <= 1, "{hashes}");
+        });
+    }
+}
+
+#[tokio::test]
+async fn record_is_the_same_with_the_hash_of_a_comparison() {
+    use crate::app::Replicated;
+    use crate::base::audit::Depth;
+    use crate::types::machine::StateMachine as _;
+
+    let access = Replicated::new(Costly::new(Kind::Small)).state_access().unwrap();
+    let inspection = access.inspector.inspect(Depth::Quick).await.unwrap();
+    let capture = access.replayable.capture_hashed(inspection.fingerprint).unwrap();
+    assert_eq!(capture.record, access.replayable.capture().unwrap().record);
+}

@@ -1,19 +1,21 @@
 //! Gives the audit its markers in log order, and carries out its tasks.
 
 use core::sync::atomic::Ordering;
+use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::ids::Slot;
 use paxos_core::port::Format;
 use paxos_core::value::Batch;
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::Applier;
 use super::records::Records;
 use super::rerun::Rerun;
 use crate::base::audit::{
-    Action, AuditDir, AuditOptions, Budget, Depth, Inspect, Inspected, Marker, Pauses, Report,
-    SharedAudit, Standing, StateAccess, Stop, Subject, Task,
+    Action, AuditDir, AuditOptions, Budget, Depth, Fingerprint, Inspect, Inspected, Marker, Pauses,
+    Report, SharedAudit, Standing, StateAccess, Stop, Subject, Task,
 };
 use crate::base::problem::Problem;
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
@@ -179,6 +181,15 @@ impl<M: StateMachine> Applier<M> {
         let inspecting = fork.as_ref().unwrap_or(&auditee.inspector).inspect(depth);
         drop(fork);
 
+        let recorder = &auditee.records.recorder;
+        // An app's own digest is of no use to a record.
+        let makes_record = depth == Depth::Quick
+            && recorder.is_offered(self.inbox.shared.clock.now())
+            && self.machine.digest().is_none()
+            && recorder.claim();
+        let (hash_tx, hash_rx) =
+            makes_record.then(oneshot::channel::<(Fingerprint, Duration)>).unzip();
+
         let rerun = (depth == Depth::Replay).then(|| Rerun::<M> {
             state: auditee.records.recorder.state(),
             initial: auditee.records.initial.clone(),
@@ -197,6 +208,10 @@ impl<M: StateMachine> Applier<M> {
                 Ok(inspection) => {
                     shared.problems.clear(NOT_COMPARED);
                     audit.change(|standing| standing.on_hashed(slot, inspection.paths));
+                    if let Some(hash_tx) = hash_tx {
+                        // There may be no new state to record.
+                        let _ = hash_tx.send((inspection.fingerprint.clone(), inspection.cost));
+                    }
                     report.fingerprint = Some(inspection.fingerprint);
                     if !is_forked {
                         pauses.on_compared(inspection.cost);
@@ -224,6 +239,9 @@ impl<M: StateMachine> Applier<M> {
             auditee.background = Some(tokio::spawn(reporting));
         } else {
             self.inbox.drive(reporting).await.expect("an inspection catches the state's panics");
+        }
+        if makes_record {
+            Box::pin(self.record_state(false, hash_rx)).await;
         }
     }
 

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, ready};
 use paxos_core::ids::Slot;
+use tokio::sync::oneshot;
 
 use super::Applier;
-use crate::base::audit::{LONG_PAUSE, Replayed};
+use crate::base::audit::{Capture, Fingerprint, LONG_PAUSE, Replayable, Replayed};
 use crate::base::problem::Problem;
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::worker::recorder::{Recorder, Stored};
@@ -24,6 +25,9 @@ use crate::types::machine::StateMachine;
 const NOT_CHECKED: &str = "replay_not_checked";
 /// The largest initial state that is kept in memory, for a replay that settles a dispute.
 const INITIAL_BYTES_MAX: usize = 1 << 20;
+
+/// The result of a quick check of the current state, and its CPU time.
+type HashReceiver = oneshot::Receiver<(Fingerprint, Duration)>;
 
 pub(super) struct Records {
     pub(super) recorder: Arc<Recorder>,
@@ -49,6 +53,22 @@ impl Records {
             pauses_long: false,
         }
     }
+}
+
+/// Serializes a state, and hashes it unless a check does. The cost includes the hash either way.
+async fn capture_state(
+    state: Arc<dyn Replayable>,
+    hash_rx: Option<HashReceiver>,
+) -> io::Result<Capture> {
+    let hashed = OptionFuture::from(hash_rx).await.and_then(Result::ok);
+    let capture = move || match hashed {
+        Some((fingerprint, cost)) => {
+            let capture = state.capture_hashed(fingerprint)?;
+            Ok(Capture { cost: capture.cost + cost, ..capture })
+        }
+        None => state.capture(),
+    };
+    on_thread(capture).await
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -140,7 +160,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Records the state and its past. Commands wait while it is serialized, unless it has a fork.
-    pub(super) async fn record_state(&mut self, is_idle: bool) {
+    pub(super) async fn record_state(&mut self, is_idle: bool, hash_rx: Option<HashReceiver>) {
         let Some(auditee) = &mut self.auditee else { return };
         let records = &mut auditee.records;
         let recorder = Arc::clone(&records.recorder);
@@ -157,10 +177,10 @@ impl<M: StateMachine> Applier<M> {
             None
         } else if let Some(fork) = recorder.state().fork() {
             auditee.pauses.clear();
-            Some(on_thread(move || fork.capture()).boxed())
+            Some(capture_state(Arc::from(fork), hash_rx).boxed())
         } else {
             let state = recorder.state();
-            let capture = self.inbox.drive(on_thread(move || state.capture())).await;
+            let capture = self.inbox.drive(capture_state(state, hash_rx)).await;
             let capture = capture.expect("the thread catches the state's panics");
             records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);
             if let Ok(capture) = &capture {

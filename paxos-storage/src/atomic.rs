@@ -7,6 +7,9 @@ use paxos_env::fs::{self, File, Permissions, fchown};
 
 use crate::private;
 
+/// A larger part is synced in steps, so that the log's fsyncs do not wait behind all of it.
+const STEP_BYTES: usize = 4 << 20;
+
 /// The owner and the mode of the new file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -49,7 +52,12 @@ pub fn write_atomically(
 
     let write = || -> io::Result<()> {
         let mut file = create(path, temporary, access)?;
-        parts.iter().try_for_each(|part| file.write_all(part))?;
+        for step in parts.iter().flat_map(|part| part.chunks(STEP_BYTES)) {
+            file.write_all(step)?;
+            if step.len() == STEP_BYTES && fsync != Fsync::Nothing {
+                file.sync_data()?;
+            }
+        }
         if fsync != Fsync::Nothing {
             file.sync_all()?;
         }
@@ -107,6 +115,18 @@ mod tests {
         assert_eq!(fs::read_to_string(&path)?, "new");
         assert_eq!(io::read_to_string(reader)?, "old");
         assert!(!fs::is_present(path.with_extension("tmp")));
+        Ok(())
+    }
+
+    #[test]
+    fn part_of_several_steps_is_written_whole() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("file");
+        let large = "abc".repeat(STEP_BYTES / 2);
+        let parts = ["head", large.as_str(), "tail"].map(str::as_bytes);
+
+        write_atomically(&path, &path.with_extension("tmp"), &parts, Access::Private, Fsync::File)?;
+        assert_eq!(fs::read(&path)?, parts.concat());
         Ok(())
     }
 

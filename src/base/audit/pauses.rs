@@ -10,7 +10,8 @@ use crate::base::problem::{Problem, Problems};
 
 const PROBLEM: &str = "state_pauses";
 const REMEDY: &str = "keep large collections in persistent ones, such as \
-                      `rpds::RedBlackTreeMapSync`, and return `Some(self.clone())` from `App::fork`";
+                      `rpds::RedBlackTreeMapSync`, and return `Some(self.clone())` from `App::fork`; \
+                      or keep the state on disk, in the tables of a `TableApp`";
 
 /// A longer pause raises the warning. Serializing the state in half of it ends the warning.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -40,6 +41,11 @@ impl Pauses {
     /// Records that commands waited while the state was hashed.
     pub(crate) fn on_compared(&self, cost: Duration) {
         self.check("compared with its peers'", cost);
+    }
+
+    /// Records that commands waited while the state's memory was estimated.
+    pub(crate) fn on_measured(&self, cost: Duration) {
+        self.check("measured for the memory quota", cost);
     }
 
     pub(crate) fn clear(&self) {
@@ -81,5 +87,9 @@ mod tests {
 
         pauses.on_serialized(LARGE_BYTES, PAUSE_MAX / 3);
         assert_eq!(problems.list(), []);
+
+        pauses.on_measured(2 * PAUSE_MAX);
+        let problem = problems.list().remove(0);
+        assert!(problem.remedy.contains("App::fork") && problem.remedy.contains("tables"));
     }
 }

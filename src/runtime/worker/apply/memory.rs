@@ -158,6 +158,9 @@ impl<M: StateMachine> Applier<M> {
                 let measuring = spawn_blocking(move || app.measure(u64::MAX));
                 let measured = self.inbox.drive(measuring).await;
                 memory.record(measured.ok().and_then(Result::ok).flatten(), &shared);
+                if let Some(auditee) = &self.auditee {
+                    auditee.pauses.on_measured(memory.last.cost);
+                }
             }
         }
 

@@ -79,6 +79,10 @@ pub(crate) trait Replayable: Send + Sync {
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Replayable>>;
     fn capture(&self) -> io::Result<Capture>;
+    /// Like [`Replayable::capture`], given the result of a quick check of this very state.
+    fn capture_hashed(&self, _fingerprint: Fingerprint) -> io::Result<Capture> {
+        self.capture()
+    }
     /// Returns `None` if the state has more than `values_max` values. Any stack is enough.
     fn measure(&self, values_max: u64) -> Option<Measurement>;
     /// Returns the path of a field in which the state differs from a record.
@@ -87,6 +91,10 @@ pub(crate) trait Replayable: Send + Sync {
     fn image(&self) -> io::Result<Vec<u8>>;
     /// Returns a second state machine, with the state of an image.
     fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
+    /// Returns the CPU time of the last snapshot, or zero if that is unknown.
+    fn snapshot_cost(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Gives the audit to a state that stores itself when it is closed. Rule H20.
     fn observe(&self, _audit: &Arc<SharedAudit>) {}
     /// Returns the last slot in which a command of this state has panicked, or zero. Rule H22.

@@ -13,9 +13,12 @@ use super::CodecError;
 use super::limits::{Fault, Limits};
 use super::reader;
 use super::shape::{self, Shape};
+use super::short_lived;
 
 /// Values up to this size are encoded on the stack.
 const SHORT_LEN: usize = 256;
+/// Values up to this size are allocated once, at their final length.
+const MEDIUM_LEN: usize = 2048;
 
 /// Encodes `value`, if the bytes decode to the same fields and variants.
 pub(crate) fn encode_to_bytes<T>(value: &T, limits: Limits) -> Result<Bytes, CodecError>
@@ -24,6 +27,17 @@ where
 {
     let check = |bytes: &[u8], shape| verify::<T>(bytes, shape, limits);
     write(value, limits, check, into_bytes)
+}
+
+/// Like [`encode_to_bytes`], for bytes that are [`short_lived`].
+pub(crate) fn encode_short_lived<T>(value: &T, limits: Limits) -> Result<Bytes, CodecError>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let check = |bytes: &[u8], shape| verify::<T>(bytes, shape, limits);
+    write(value, limits, check, |bytes| {
+        short_lived::copy(&bytes).unwrap_or_else(|| into_bytes(bytes))
+    })
 }
 
 /// Like [`encode_to_bytes`], but appends to `out`.
@@ -87,10 +101,20 @@ fn write<T: Serialize, R>(
     let mut short = [0; SHORT_LEN];
     let output = match postcard::to_slice(value, &mut short) {
         Ok(bytes) => Cow::Borrowed(&*bytes),
-        Err(_) => Cow::Owned(postcard::to_stdvec(value).map_err(Fault::new).map_err(refuse)?),
+        Err(_) => Cow::Owned(write_long(value).map_err(Fault::new).map_err(refuse)?),
     };
     check(&output, shape).map_err(refuse)?;
     Ok(then(output))
+}
+
+/// Not inlined, so that short values do not pay for its buffer.
+#[inline(never)]
+fn write_long<T: Serialize>(value: &T) -> postcard::Result<Vec<u8>> {
+    let mut medium = [0; MEDIUM_LEN];
+    match postcard::to_slice(value, &mut medium) {
+        Ok(bytes) => Ok(bytes.to_vec()),
+        Err(_) => postcard::to_stdvec(value),
+    }
 }
 
 /// Checks that `bytes`, encoded from a value of shape `written`, decode to the same shape.

@@ -103,7 +103,7 @@ impl HealthReport {
                  `paxosctl status` names them"
             )),
             Need::ForQuorum => {
-                self.forbid_stop(format!("{groups} would have no quorum of live voters"))
+                self.forbid_stop(format!("{groups} would have no quorum of live voters"));
             }
         }
     }

@@ -397,15 +397,14 @@ where
         if let ClientError::Rejected(Rejection::Answer(what)) = &error {
             ledger.unanswerable(what);
         }
-        let is_expected = match &error {
-            ClientError::Rejected(Rejection::TooLarge { .. } | Rejection::Level { .. }) => true,
-            // No state diverges here, but a copy may be replacing it. Rule N13.
-            ClientError::Rejected(Rejection::Diverged) => {
-                self.common.disks.as_ref().is_some_and(|disks| disks.is_marked(pending.at))
-            }
-            _ => ENDINGS.contains(&ending),
-        };
-        if !is_expected {
+        let is_invalid = matches!(
+            error,
+            ClientError::Rejected(Rejection::TooLarge { .. } | Rejection::Level { .. })
+        );
+        // No state diverges here, but a copy may be replacing it. Rule N13.
+        let is_copying = matches!(error, ClientError::Rejected(Rejection::Diverged))
+            && self.common.disks.as_ref().is_some_and(|disks| disks.is_marked(pending.at));
+        if !is_invalid && !is_copying && !ENDINGS.contains(&ending) {
             ledger.unexpected(ending);
         }
 

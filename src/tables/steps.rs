@@ -53,6 +53,8 @@ impl Transaction {
         let MigrationStep { rows, build } = step;
         if build != Build::NONE {
             self.record_history();
+            // Release 0.1.5 would skip these steps in a replay, but it refuses a stored build.
+            self.must_be_stored |= progress.build.is_none();
             progress.is_inherited |=
                 progress.build.is_none() && declared.target.is_some() && progress.repeats_writes();
             let is_other_build = progress.build.is_some_and(|last| Build(last).differs_from(build));

@@ -333,6 +333,21 @@ async fn step_without_build(tables: &mut Tables<Notes>, rows: u16) {
 }
 
 #[tokio::test]
+async fn first_step_with_a_build_is_synced_and_the_next_is_not() {
+    let dir = tempdir().unwrap();
+    let mut tables = open(&dir, MIGRATING).unwrap();
+    apply(&mut tables, (0..4).map(|id| vec![Step::Insert(id, Tags::new())]).collect()).await;
+    step_without_build(&mut tables, 1).await;
+    step(&mut tables, 1).await;
+    let first = tables.applied();
+    step(&mut tables, 1).await;
+
+    let killed = tempdir().unwrap();
+    std::fs::copy(dir.path().join("tables.db"), killed.path().join("tables.db")).unwrap();
+    assert_eq!(open(&killed, MIGRATING).unwrap().applied(), first);
+}
+
+#[tokio::test]
 async fn migration_waits_at_a_key_that_two_rows_would_share() {
     let dir = tempdir().unwrap();
     let mut tables = open(&dir, MIGRATING).unwrap();

@@ -20,7 +20,7 @@ use paxos_env::fs::{self, File};
 use paxos_storage::private;
 use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
-use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
+use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
 use super::rows::{Bounds, Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
@@ -106,7 +106,7 @@ impl Database {
         // The last run may have ended between a rename and its fsync.
         fs::sync_dir(dir)?;
 
-        let file = PageFile::new(file)?;
+        let file = PageFile::new(file, Caches::within(cache_bytes))?;
         Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?.with_stored_fingerprints()
     }
 
@@ -115,7 +115,7 @@ impl Database {
         let file = File::open(dir.join(TABLES))?;
         read_header(&file, &mut [])?;
 
-        let file = PageFile::new(file)?;
+        let file = PageFile::new(file, Caches::within(cache_bytes))?;
         let overlay = Overlay::new(Backend(Arc::clone(&file)))?;
         Self::on(overlay, file, cache_bytes)?.with_stored_fingerprints()
     }
@@ -129,7 +129,7 @@ impl Database {
         let path = dir.join(UNFINISHED);
         remove_if_present(&path)?;
 
-        let file = PageFile::new(private::create_env_file(&path)?)?;
+        let file = PageFile::new(private::create_env_file(&path)?, Caches::within(cache_bytes))?;
         let mut database = Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?;
         database.unfinished = Some(path);
         database.fingerprints = fingerprints;
@@ -141,7 +141,7 @@ impl Database {
         let path = dir.join(name);
         remove_if_present(&path)?;
 
-        let file = PageFile::new(private::create_env_file(&path)?)?;
+        let file = PageFile::new(private::create_env_file(&path)?, Caches::within(cache_bytes))?;
         fs::remove_file(&path)?;
         fs::sync_dir(dir)?;
         Self::on(Backend(Arc::clone(&file)), file, cache_bytes)
@@ -158,8 +158,9 @@ impl Database {
         file: Arc<PageFile>,
         cache_bytes: usize,
     ) -> io::Result<Self> {
+        let redb_bytes = Caches::within(cache_bytes).redb;
         let redb = call(&file, || {
-            Ok(redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend)?)
+            Ok(redb::Builder::new().set_cache_size(redb_bytes).create_with_backend(backend)?)
         })?;
         let fingerprints = Fingerprints::new();
         Ok(Self {
@@ -275,7 +276,7 @@ impl Database {
             transaction.commit()?;
             Ok(replaced_bytes)
         })?;
-        Ok(())
+        self.file.drain()
     }
 }
 

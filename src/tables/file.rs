@@ -6,6 +6,9 @@
 //! - redb gets only bytes that match their checksum.
 //! - redb never overwrites a page of its last durable commit, and every such commit has two phases.
 //!   A crash therefore leaves wrong checksums only on pages that nothing refers to.
+//! - A written page waits in memory at most until it is read, or until the next header, sync or change
+//!   of length. The file thus has the same content at each sync as if no page had waited.
+//! - Cached checksums are written through, and the scrub does not use them.
 //! - After a failure or [`PageFile::close`], the file is not touched again.
 
 use core::ops::Range;
@@ -13,6 +16,8 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use paxos_env::fs::File;
+
+use super::pending::Pending;
 
 pub(super) const PAGE_BYTES: usize = 4096;
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -25,6 +30,29 @@ const HEADER_BYTES: usize = 512;
 const FORMAT: &[u8] = b"PAXOSTDB\x01\x00";
 /// The number of pages that one call of [`PageFile::scrub`] covers.
 const SCRUB_PAGES: u64 = 256;
+/// The most pages that one call writes.
+const JOINED_PAGES_MAX: usize = 32;
+const PENDING_BYTES_MAX: usize = 2 << 20;
+
+/// How a database divides its memory, in bytes. An eighth is left for redb's lists of pages.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caches {
+    pub(super) redb: usize,
+    checksums: usize,
+    pending: usize,
+}
+
+impl Caches {
+    pub(super) fn within(bytes: usize) -> Self {
+        let checksums = bytes / 16;
+        let pending = (bytes / 8).min(PENDING_BYTES_MAX);
+        Self { redb: bytes / 8 * 7 - checksums - pending, checksums, pending }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 pub(super) fn damaged(why: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, why.into())
@@ -48,6 +76,24 @@ pub(super) struct PageFile {
     /// One bit for each page that was read or written since the file was opened.
     used: Mutex<Vec<u64>>,
     header: Mutex<Header>,
+    /// Each run of pages has one place here, which it may share with others.
+    checksums: Vec<Mutex<Checksums>>,
+    /// Only the thread that writes to redb changes it. Readers share it while that writes the file.
+    pending: RwLock<Pending>,
+    pending_bytes_max: usize,
+}
+
+/// A copy of one page of checksums.
+#[derive(Debug, Default)]
+struct Checksums {
+    run: Option<u64>,
+    bytes: Vec<u8>,
+}
+
+impl Checksums {
+    fn of(&mut self, first: u64, count: usize) -> &mut [u8] {
+        &mut self.bytes[(first % RUN_PAGES) as usize * CHECKSUM_BYTES..][..count * CHECKSUM_BYTES]
+    }
 }
 
 /// When redb's header reaches the file.
@@ -60,7 +106,7 @@ enum Header {
 }
 
 impl PageFile {
-    pub(super) fn new(file: File) -> io::Result<Arc<Self>> {
+    pub(super) fn new(file: File, caches: Caches) -> io::Result<Arc<Self>> {
         file.try_lock()
             .map_err(|error| io::Error::other(format!("cannot lock the tables: {error}")))?;
         let file = RwLock::new(Some(file));
@@ -69,6 +115,9 @@ impl PageFile {
             failure: OnceLock::new(),
             used: Mutex::default(),
             header: Mutex::default(),
+            checksums: (0..=caches.checksums / PAGE_BYTES).map(|_| Mutex::default()).collect(),
+            pending: RwLock::default(),
+            pending_bytes_max: caches.pending,
         }))
     }
 
@@ -98,10 +147,11 @@ impl PageFile {
     }
 
     fn header(&self) -> MutexGuard<'_, Header> {
-        self.header.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.header)
     }
 
     fn sync_in_order(&self) -> io::Result<()> {
+        self.drain()?;
         self.sync()?;
         if let Header::AfterPages(waiting) = &mut *self.header()
             && let Some(header) = waiting.take()
@@ -114,6 +164,86 @@ impl PageFile {
 
     pub(super) fn sync(&self) -> io::Result<()> {
         self.with(File::sync_data)
+    }
+
+    /// Writes the pages that wait. Call it after a commit, before that gets a reader.
+    pub(super) fn drain(&self) -> io::Result<()> {
+        self.with(|file| self.write_pending(file))
+    }
+
+    fn write_pending(&self, file: &File) -> io::Result<()> {
+        let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
+        let mut joined = Vec::new();
+        for run in pending.in_order().chunk_by(|a, b| a.0 / RUN_PAGES == b.0 / RUN_PAGES) {
+            let neighbours = run.chunk_by(|a, b| a.0 + 1 == b.0);
+            for pages in neighbours.flat_map(|pages| pages.chunks(JOINED_PAGES_MAX)) {
+                joined.clear();
+                for (_, content) in pages {
+                    joined.extend_from_slice(content);
+                }
+                file.write_all_at(&joined, locate(pages[0].0).0)?;
+                self.note_used(pages[0].0, pages.len());
+            }
+
+            // The checksums in between keep their values, whichever sectors survive a power loss.
+            let first = run[0].0;
+            let count = (run[run.len() - 1].0 - first) as usize + 1;
+            let mut checksums = self.checksums_around(file, first)?;
+            for (page, content) in run {
+                checksums.of(*page, 1).copy_from_slice(&checksum(*page, content));
+            }
+            file.write_all_at(checksums.of(first, count), locate(first).1)?;
+        }
+
+        drop(pending);
+        self.pending.write().unwrap_or_else(PoisonError::into_inner).clear();
+        Ok(())
+    }
+
+    fn write_run(&self, file: &File, first: u64, pages: &[u8]) -> io::Result<()> {
+        for (content, page) in pages.chunks(PAGE_BYTES).zip(first..) {
+            let mut pending = self.pending.write().unwrap_or_else(PoisonError::into_inner);
+            if !pending.push(page, content, self.pending_bytes_max) {
+                drop(pending);
+                self.write_pending(file)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_run(&self, file: &File, first: u64, out: &mut [u8]) -> io::Result<()> {
+        let count = out.len() / PAGE_BYTES;
+        // No reader's commit refers to such a page, so this is the thread that writes.
+        if self.pending.read().unwrap_or_else(PoisonError::into_inner).has_any(first, count) {
+            self.write_pending(file)?;
+        }
+
+        file.read_exact_at(out, locate(first).0)?;
+        verify(first, out, self.checksums_around(file, first)?.of(first, count))?;
+        self.note_used(first, count);
+        Ok(())
+    }
+
+    fn checksums_around(&self, file: &File, page: u64) -> io::Result<MutexGuard<'_, Checksums>> {
+        let run = page / RUN_PAGES;
+        let mut checksums = lock(&self.checksums[run as usize % self.checksums.len()]);
+        if checksums.run.take() != Some(run) {
+            checksums.bytes.resize(PAGE_BYTES, 0);
+            file.read_exact_at(&mut checksums.bytes, locate(run * RUN_PAGES).1)?;
+        }
+        checksums.run = Some(run);
+        Ok(checksums)
+    }
+
+    fn note_used(&self, first: u64, count: usize) {
+        let mut used = self.used();
+        for page in (first as usize..).take(count) {
+            let word = page / 64;
+            if used.len() <= word {
+                used.resize(word + 1, 0);
+            }
+            used[word] |= 1 << (page % 64);
+        }
     }
 
     /// Verifies the used pages among some from `first` on. redb may hold those in its cache, where
@@ -130,7 +260,7 @@ impl PageFile {
             let next = first.saturating_add(SCRUB_PAGES).min(end);
             let mut bytes = 0;
             for page in (first..next).filter(is_used) {
-                read_pages(file, page, &mut [0; PAGE_BYTES])?;
+                verify_stored(file, page)?;
                 bytes += PAGE;
             }
             Ok((bytes, (next..end).find(is_used)))
@@ -153,7 +283,7 @@ impl PageFile {
     }
 
     fn used(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.used)
     }
 
     /// Splits redb's range into those that are contiguous in the file, and passes on the first page
@@ -177,14 +307,6 @@ impl PageFile {
                 work(file, page, start..end)?;
                 start = end;
             }
-
-            let mut used = self.used();
-            for page in (first as usize..).take(len / PAGE_BYTES) {
-                if used.len() <= page / 64 {
-                    used.resize(page / 64 + 1, 0);
-                }
-                used[page / 64] |= 1 << (page % 64);
-            }
             Ok(())
         })
     }
@@ -197,21 +319,27 @@ fn locate(page: u64) -> (u64, u64) {
     (run + (1 + index) * PAGE, run + index * CHECKSUM_BYTES as u64)
 }
 
-fn checksums(first: u64, pages: &[u8]) -> Vec<u8> {
-    let checksum = |(bytes, page)| crc32c::crc32c_append(page as u32, bytes).to_le_bytes();
-    pages.chunks(PAGE_BYTES).zip(first..).flat_map(checksum).collect()
+fn checksum(page: u64, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    crc32c::crc32c_append(page as u32, content).to_le_bytes()
 }
 
-fn read_pages(file: &File, first: u64, out: &mut [u8]) -> io::Result<()> {
-    let (offset, checksum_offset) = locate(first);
-    let mut stored = vec![0; out.len() / PAGE_BYTES * CHECKSUM_BYTES];
-    file.read_exact_at(&mut stored, checksum_offset)?;
-    file.read_exact_at(out, offset)?;
-
-    if checksums(first, out) != stored {
+fn verify(first: u64, pages: &[u8], stored: &[u8]) -> io::Result<()> {
+    let found =
+        pages.chunks(PAGE_BYTES).zip(first..).map(|(content, page)| checksum(page, content));
+    if !found.eq(stored.chunks(CHECKSUM_BYTES)) {
+        let offset = locate(first).0;
         return Err(damaged(format!("the tables' page at offset {offset} has a wrong checksum")));
     }
     Ok(())
+}
+
+fn verify_stored(file: &File, page: u64) -> io::Result<()> {
+    let (offset, checksum_offset) = locate(page);
+    let mut stored = [0; CHECKSUM_BYTES];
+    let mut content = [0; PAGE_BYTES];
+    file.read_exact_at(&mut stored, checksum_offset)?;
+    file.read_exact_at(&mut content, offset)?;
+    verify(page, &content, &stored)
 }
 
 /// Verifies the header, and fills `out` with the start of redb's.
@@ -252,12 +380,13 @@ impl redb::StorageBackend for Backend {
             return self.0.with(|file| read_header(file, out));
         }
         self.0.for_each_run(offset, out.len(), |file, page, range| {
-            read_pages(file, page, &mut out[range])
+            self.0.read_run(file, page, &mut out[range])
         })
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if offset == 0 {
+            self.0.drain()?;
             if let Header::AfterPages(waiting) = &mut *self.0.header() {
                 *waiting = Some(bytes.to_vec());
                 return Ok(());
@@ -265,16 +394,14 @@ impl redb::StorageBackend for Backend {
             return self.0.with(|file| write_header(file, bytes));
         }
         self.0.for_each_run(offset, bytes.len(), |file, page, range| {
-            let (offset, checksum_offset) = locate(page);
-            let pages = &bytes[range];
-            file.write_all_at(pages, offset)?;
-            file.write_all_at(&checksums(page, pages), checksum_offset)
+            self.0.write_run(file, page, &bytes[range])
         })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let pages = (len / PAGE).saturating_sub(1);
         self.0.with(|file| {
+            self.0.write_pending(file)?;
             if let Some((partial, beyond)) =
                 self.0.used().get_mut(pages as usize / 64..).and_then(<[u64]>::split_first_mut)
             {

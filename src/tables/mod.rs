@@ -27,6 +27,7 @@ mod order;
 mod overlay;
 mod pacing;
 mod panics;
+mod pending;
 pub(crate) mod progress;
 mod ranges;
 mod reads;

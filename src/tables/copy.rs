@@ -10,11 +10,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::database::End;
+use super::database::{End, Reader};
 use super::rows::{self, Change, ROW, Row};
 use super::saved::SavedRows;
 use super::state::State;
@@ -82,7 +82,7 @@ impl OpenCopy {
     }
 
     /// Moves on to the commit of `written`, which differs from the previous one in `changes`.
-    pub(super) fn follow(&self, changes: &[(Bytes, Change)], written: &State) {
+    pub(super) fn follow(&self, changes: &[(Bytes, Change)], written: &Arc<Reader>) {
         let mut guard = self.lock();
         if let Ok(progress) = &mut *guard
             && let Err(error) = progress.follow(changes, written)
@@ -102,7 +102,7 @@ impl OpenCopy {
 }
 
 impl Progress {
-    fn follow(&mut self, changes: &[(Bytes, Change)], written: &State) -> io::Result<()> {
+    fn follow(&mut self, changes: &[(Bytes, Change)], written: &Arc<Reader>) -> io::Result<()> {
         let is_needed = |key: &&Bytes| {
             key[0] == ROW
                 && self.position.as_ref().is_none_or(|position| *key > position)
@@ -116,7 +116,7 @@ impl Progress {
         });
         self.saved.append(replaced)?;
 
-        self.state.reader.clone_from(&written.reader);
+        self.state.reader = Some(Arc::clone(written));
         Ok(())
     }
 

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - The slot and the summary are written in the same transaction as the rows that they cover.
+//! - The slot and the summary of a durable commit cover exactly its rows. [`Database::write_ahead`] lets
+//!   rows run ahead of them, but only in volatile commits, which a crash or a drop undoes together.
 //! - A file gets its final name only when it is complete and durable.
 
 use core::ops::Deref;
@@ -50,6 +51,10 @@ const KEY_COPIES: usize = 8;
 const REPLACED_SHARE: u64 = 32;
 const REPLACED_BYTES_MIN: u64 = 4 << 20;
 const REPLACED_BYTES_MAX: u64 = 256 << 20;
+/// A durable commit that has replaced more than this is followed by one that frees those pages.
+const UNRECLAIMED_BYTES_MAX: u64 = 16 << 20;
+/// Volatile pages are synced in amounts of this size, so that no fsync takes long.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 /// A file that only grows stays below this many times the space that its rows need.
 const EXCESS_FACTOR: u64 = 4;
 
@@ -81,6 +86,8 @@ pub(super) struct Database {
     unfinished: Option<PathBuf>,
     /// An upper bound on the pages that were replaced since the last durable commit.
     replaced_bytes: u64,
+    /// The same for the pages that the last commit has left to the next, or 0 if it was volatile.
+    unreclaimed_bytes: u64,
     /// Whether a commit stays volatile however many pages it keeps from reuse. Rule H20.
     pub(super) defers_durability: bool,
     /// Each commit stores them. Release 0.1.4 leaves them out, so they never outlast its writes.
@@ -168,6 +175,7 @@ impl Database {
             file,
             unfinished: None,
             replaced_bytes: 0,
+            unreclaimed_bytes: 0,
             defers_durability: false,
             fingerprints,
         })
@@ -224,10 +232,36 @@ impl Database {
         self.redb.as_ref().expect("it has not been dropped")
     }
 
+    /// Fails if any use of the file has failed.
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        self.file.drain()
+    }
+
     /// Returns a reader of the last commit.
     pub(super) fn reader(&self) -> io::Result<Reader> {
         let entries = call(&self.file, || Ok(self.redb().begin_read()?.open_table(ENTRIES)?))?;
         Ok(Reader { entries, file: Arc::clone(&self.file) })
+    }
+
+    /// Commits some sorted changes of a later slot. The next [`Database::write`] must complete that slot.
+    pub(super) fn write_ahead(&mut self, changes: &[(Bytes, Change)]) -> io::Result<()> {
+        if core::mem::take(&mut self.unreclaimed_bytes) > UNRECLAIMED_BYTES_MAX {
+            // The last commit is durable, and this one has the same rows.
+            call(&self.file, || commit(self.redb().begin_write()?, true))?;
+        }
+
+        self.replaced_bytes += call(&self.file, || {
+            let transaction = self.redb().begin_write()?;
+            let replaced_bytes = write_rows(&mut transaction.open_table(ENTRIES)?, changes)?;
+            commit(transaction, false)?;
+            Ok(replaced_bytes)
+        })?;
+
+        self.file.drain()?;
+        if self.file.unsynced_bytes() > UNSYNCED_BYTES_MAX {
+            self.file.sync()?;
+        }
+        Ok(())
     }
 
     /// Commits `changes`, which are sorted by key, with at least the given durability.
@@ -247,34 +281,21 @@ impl Database {
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
 
-        self.replaced_bytes = call(&self.file, || {
-            let mut transaction = self.redb().begin_write()?;
+        (self.replaced_bytes, self.unreclaimed_bytes) = call(&self.file, || {
+            let transaction = self.redb().begin_write()?;
             let mut entries = transaction.open_table(ENTRIES)?;
             entries.insert(PROGRESS, &progress[..])?;
             if entries.get(DIVIDER)?.is_none() {
                 entries.insert(DIVIDER, &[][..])?;
             }
 
-            // redb splits a full page in the middle, so ascending keys would leave all pages half
-            // empty. Every third row is held back, and then goes into those pages.
-            let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
-            let mut replaced_bytes = self.replaced_bytes;
-            for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
-                let previous_len = write_row(&mut entries, key, change.as_ref())?;
-                replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
-            }
+            let replaced_bytes = self.replaced_bytes + write_rows(&mut entries, changes)?;
             drop(entries);
 
             let is_due = replaced_bytes > limit && !self.defers_durability;
-            if matches!(durability, Durability::Immediate) || is_due {
-                // This commits in two phases. Without it, redb reads the whole file after a crash.
-                transaction.set_quick_repair(true);
-                replaced_bytes = 0;
-            } else {
-                transaction.set_durability(Durability::None)?;
-            }
-            transaction.commit()?;
-            Ok(replaced_bytes)
+            let is_durable = matches!(durability, Durability::Immediate) || is_due;
+            commit(transaction, is_durable)?;
+            Ok(if is_durable { (0, replaced_bytes) } else { (replaced_bytes, 0) })
         })?;
         self.file.drain()
     }
@@ -344,6 +365,29 @@ fn part_key(key: &[u8], index: usize) -> Vec<u8> {
 /// Splits a row's entry into its head and the end of its value.
 fn split_entry(mut entry: &[u8]) -> (Head, &[u8]) {
     (Head { hash: entry.get_u64_le(), len: entry.get_u32_le() as usize }, entry)
+}
+
+fn commit(mut transaction: redb::WriteTransaction, is_durable: bool) -> Result<(), redb::Error> {
+    if is_durable {
+        // This commits in two phases. Without it, redb reads the whole file after a crash.
+        transaction.set_quick_repair(true);
+    } else {
+        transaction.set_durability(Durability::None)?;
+    }
+    Ok(transaction.commit()?)
+}
+
+/// Writes sorted changes, and returns an upper bound on the bytes of the pages that they replace.
+fn write_rows(entries: &mut Table<'_>, changes: &[(Bytes, Change)]) -> Result<u64, redb::Error> {
+    // redb splits a full page in the middle, so ascending keys would leave all pages half
+    // empty. Every third row is held back, and then goes into those pages.
+    let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
+    let mut replaced_bytes = 0;
+    for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
+        let previous_len = write_row(entries, key, change.as_ref())?;
+        replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
+    }
+    Ok(replaced_bytes)
 }
 
 /// Writes or removes a row, and returns the length of its previous value.

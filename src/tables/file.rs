@@ -12,6 +12,7 @@
 //! - After a failure or [`PageFile::close`], the file is not touched again.
 
 use core::ops::Range;
+use core::sync::atomic::{AtomicU64, Ordering};
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -81,6 +82,7 @@ pub(super) struct PageFile {
     /// Only the thread that writes to redb changes it. Readers share it while that writes the file.
     pending: RwLock<Pending>,
     pending_bytes_max: usize,
+    unsynced_bytes: AtomicU64,
 }
 
 /// A copy of one page of checksums.
@@ -118,6 +120,7 @@ impl PageFile {
             checksums: (0..=caches.checksums / PAGE_BYTES).map(|_| Mutex::default()).collect(),
             pending: RwLock::default(),
             pending_bytes_max: caches.pending,
+            unsynced_bytes: AtomicU64::new(0),
         }))
     }
 
@@ -163,7 +166,12 @@ impl PageFile {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
+        self.unsynced_bytes.store(0, Ordering::Relaxed);
         self.with(File::sync_data)
+    }
+
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes.load(Ordering::Relaxed)
     }
 
     /// Writes the pages that wait. Call it after a commit, before that gets a reader.
@@ -182,6 +190,7 @@ impl PageFile {
                     joined.extend_from_slice(content);
                 }
                 file.write_all_at(&joined, locate(pages[0].0).0)?;
+                self.unsynced_bytes.fetch_add(joined.len() as u64, Ordering::Relaxed);
                 self.note_used(pages[0].0, pages.len());
             }
 

@@ -133,7 +133,9 @@ impl<A: TableApp> Tables<A> {
             result
         });
 
-        applying.await.unwrap_or_else(|error| {
+        let applied = applying.await;
+        self.store.flush_in_background();
+        applied.unwrap_or_else(|error| {
             resume_unwind(
                 error.try_into_panic().unwrap_or_else(|error| Box::new(error.to_string())),
             )

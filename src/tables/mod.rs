@@ -5,12 +5,14 @@
 //! digest, and verifies every page that it reads.
 
 mod audit;
+mod buffer;
 mod checks;
 mod copy;
 mod database;
 mod duplicates;
 mod file;
 mod fingerprint;
+mod flush;
 mod history;
 mod image;
 mod index;

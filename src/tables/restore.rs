@@ -87,11 +87,11 @@ pub(super) async fn restore(
     let database = spawn_blocking(move || creator.create()).await??;
     let mut importer = Importer::new(database, Arc::clone(&store.schema), level);
 
-    // The next chunks arrive while the last ones are written.
+    // The next chunks arrive while the last ones are written. Their pages fit in redb's write buffer.
     let mut chunks = vec![start];
     while !chunks.is_empty() {
         let writing = spawn_blocking(move || importer.write(chunks).map(|()| importer));
-        let (written, next) = join(writing, read(&mut from, store.buffer_bytes)).await;
+        let (written, next) = join(writing, read(&mut from, store.buffer_bytes / 2)).await;
         importer = written??;
         chunks = match next {
             Ok(chunks) => chunks,

@@ -15,6 +15,8 @@ pub(super) const ROW: u8 = 1;
 pub(super) const ENTRY: u8 = 3;
 /// What a row counts for in a [`Layer`] beyond its bytes, since writing it may rewrite a page.
 pub(super) const ROW_WEIGHT: usize = 2048;
+/// The memory that it takes there beyond its bytes.
+const ROW_MEMORY: usize = 224;
 
 pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 
@@ -47,6 +49,11 @@ pub(super) struct Head {
 /// A row's new content, or `None` if it was removed.
 pub(super) type Change = Option<Row>;
 
+/// Returns the length of a change's key and value.
+pub(super) fn bytes_of(key: &[u8], row: Option<&Row>) -> usize {
+    key.len() + row.map_or(0, |row| row.value.len())
+}
+
 /// Changes that the database does not have yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer {
@@ -62,6 +69,10 @@ impl Layer {
     /// Measures both the memory that the changes take, and the work of writing them.
     pub(super) fn weight(&self) -> usize {
         self.weight
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.weight - self.changes.len() * (ROW_WEIGHT - ROW_MEMORY)
     }
 
     /// Sets or, with `None`, forgets the change of a key. Returns the previous one.

@@ -67,10 +67,10 @@ impl State {
         self.layers.iter().map(|layer| layer.weight()).sum()
     }
 
-    /// Merges the newest layers. One that a reader shares would have to be copied, so it is left
-    /// while it is over twice as large as the next. That keeps their number logarithmic.
-    pub(super) fn merge_layers(&mut self) {
-        while let [.., older, newer] = &mut self.layers[..]
+    /// Merges the newest layers, but not the `frozen` oldest. One that a reader shares would have to be
+    /// copied, so it is left while it is over twice as large as the next. That keeps their number logarithmic.
+    pub(super) fn merge_layers(&mut self, frozen: usize) {
+        while let [.., older, newer] = &mut self.layers[frozen..]
             && (Arc::strong_count(older) == 1 || older.changes().len() <= 2 * newer.changes().len())
         {
             Arc::make_mut(older).absorb(core::mem::take(Arc::make_mut(newer)));

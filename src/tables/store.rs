@@ -1,23 +1,23 @@
-//! One replica's tables: the current state, and when it is written to the database.
+//! One replica's tables: opens them, applies batches, and replaces them with a copy.
 //!
 //! # Invariants
 //!
-//! - The current state includes exactly the slots up to its own, and so does every commit.
-//! - It changes only under the database's lock. Reading it never waits for the disk.
+//! - Batches, closing and replacing exclude each other. A flush or a sync runs beside a batch.
 
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use paxos_core::ids::Slot;
 use paxos_env::fs;
-use redb::Durability;
 
 use super::audit::Audited;
+use super::buffer::{Buffer, absent};
 use super::checks::{RELEASE_SKIPPED, check_at_startup, check_copy, record_release, warn_of_gaps};
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::duplicates::Duplicates;
+use super::flush::Limits;
 use super::history::History;
 use super::panics::Panics;
 use super::rows::Summary;
@@ -27,15 +27,14 @@ use super::transaction::Transaction;
 use super::view::View;
 use super::watchers::{CLOCK, EVERYTHING, Watchers};
 use super::{index_build, index_update};
+use crate::base::blocking::spawn_blocking;
 use crate::operations::backup::state_files::TABLES;
 use crate::service::StateDir;
-
-/// One part in this many of the cache holds unwritten changes. redb gets the rest.
-const BUFFER_SHARE: usize = 4;
 
 pub(super) struct Store {
     pub(super) dir: StateDir,
     pub(super) schema: Arc<Schema>,
+    /// What a restore, a trial or a step of a migration may write at once.
     pub(super) buffer_bytes: usize,
     cache_bytes: usize,
     /// Whether this start has created the file.
@@ -44,40 +43,16 @@ pub(super) struct Store {
     has_applied: AtomicBool,
     watchers: Arc<Watchers>,
     panics: Mutex<Panics>,
-    current: Mutex<Current>,
-    /// `None` after [`Store::close`], and from [`Store::discard`] until a copy is installed.
-    writer: Mutex<Option<Writer>>,
-}
-
-#[derive(Default)]
-struct Current {
-    state: State,
-    /// The open copies of this or an earlier state of the same database.
-    copies: Vec<Weak<OpenCopy>>,
-}
-
-impl Current {
-    fn of(state: State) -> Self {
-        Self { state, copies: Vec::new() }
-    }
-}
-
-struct Writer {
-    database: Database,
-    /// A slot that is known to be durable.
-    synced: Slot,
-    duplicates: Duplicates,
-}
-
-fn absent() -> io::Error {
-    io::Error::other("the tables are closed, or wait for a copy")
+    buffer: Buffer,
+    /// Locked for the whole of a batch. `None` while the buffer has no database.
+    duplicates: Mutex<Option<Duplicates>>,
 }
 
 /// The methods that can fail block on the disk.
 impl Store {
     pub(super) fn open(dir: &StateDir, schema: Schema, memory_bytes: usize) -> io::Result<Self> {
-        let buffer_bytes = memory_bytes / BUFFER_SHARE;
-        let cache_bytes = memory_bytes - buffer_bytes;
+        let limits = Limits::within(memory_bytes);
+        let cache_bytes = memory_bytes - limits.bytes;
         let is_new = !fs::exists(dir.join(TABLES))?;
         let mut database = Database::open(dir, cache_bytes, schema.fingerprints())?;
         let indexes = check_at_startup(dir, &schema, &mut database)?;
@@ -87,33 +62,31 @@ impl Store {
         record_release(dir, &schema)?;
         dir.require(&dir.join(TABLES));
 
+        // redb syncs the file when it opens it.
+        let buffer = Buffer::new(limits);
+        buffer.replace(|| Ok((database, state)))?;
         Ok(Self {
             dir: dir.clone(),
             schema: schema.into(),
-            buffer_bytes,
+            buffer_bytes: memory_bytes / 4,
             cache_bytes,
             is_new,
             level: AtomicU32::new(0),
             has_applied: AtomicBool::new(false),
             watchers: Arc::new(Watchers::new()),
             panics: Mutex::default(),
-            // redb syncs the file when it opens it.
-            writer: Mutex::new(Some(Writer { database, synced: state.slot, duplicates })),
-            current: Mutex::new(Current::of(state)),
+            buffer,
+            duplicates: Mutex::new(Some(duplicates)),
         })
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A panic in a command leaves the writer and the current state as they were.
-    fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A panic in a command leaves the duplicates and the current state as they were.
+    fn exclude_batches(&self) -> MutexGuard<'_, Option<Duplicates>> {
+        self.duplicates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn state(&self) -> State {
-        self.current().state.clone()
+        self.buffer.state()
     }
 
     pub(super) fn view(&self) -> View {
@@ -148,11 +121,7 @@ impl Store {
 
     /// Begins a copy of the current state, and returns it with that state's summary.
     pub(super) fn open_copy(&self) -> (Arc<OpenCopy>, Arc<Summary>) {
-        let mut current = self.current();
-        let copy = Arc::new(OpenCopy::new(&self.dir, current.state.clone()));
-        current.copies.retain(|copy| copy.strong_count() > 0);
-        current.copies.push(Arc::downgrade(&copy));
-        (copy, Arc::clone(&current.state.summary))
+        self.buffer.open_copy(&self.dir)
     }
 
     /// Lets `apply` change the state as of `slot`, with the highest clock so far.
@@ -163,8 +132,8 @@ impl Store {
         audited: &Audited,
         apply: &mut dyn FnMut(&mut Transaction, u64),
     ) -> io::Result<()> {
-        let mut writer = self.writer();
-        let writer = writer.as_mut().ok_or_else(absent)?;
+        let mut known = self.exclude_batches();
+        let known = known.as_mut().ok_or_else(absent)?;
 
         let mut view = self.view();
         // The start knew only the level of the previous release, which may be this one.
@@ -191,7 +160,7 @@ impl Store {
         let panics = core::mem::take(&mut transaction.panics);
         let must_be_stored = transaction.must_be_stored;
         let state = transaction.finish()?;
-        writer.duplicates.update(duplicates, &self.dir, &self.schema, &state)?;
+        known.update(duplicates, &self.dir, &self.schema, &state)?;
 
         if panics.count > 0 {
             audited.on_panic(slot);
@@ -202,62 +171,41 @@ impl Store {
         }
 
         let may_be_stored = audited.may_be_stored();
-        writer.database.defers_durability = !may_be_stored;
+        self.buffer.push(state, may_be_stored)?;
         if must_be_stored && may_be_stored {
-            self.write(&state, writer, Durability::Immediate)?;
-            writer.synced = slot;
-        } else if state.weight() > self.buffer_bytes {
-            self.write(&state, writer, Durability::None)?;
-        } else {
-            // The old state goes first, so that it shares no layer.
-            let mut current = self.current();
-            current.state = state;
-            current.state.merge_layers();
+            self.buffer.sync(slot)?;
         }
 
         self.watchers.on_change(changed);
         Ok(())
     }
 
-    /// Commits `state`, and makes it the current one.
-    fn write(&self, state: &State, writer: &mut Writer, durability: Durability) -> io::Result<()> {
-        let changes = state.changes();
-        let written = state.write(&changes, &mut writer.database, durability)?;
-
-        // One lock covers both, so these are exactly the copies that read the previous commit.
-        let mut current = self.current();
-        current.state = written.clone();
-        let copies: Vec<_> = current.copies.iter().filter_map(Weak::upgrade).collect();
-        drop(current);
-
-        for copy in copies {
-            copy.follow(&changes, &written);
+    /// Starts a task that writes the frozen layers, if they need one. Each step is a job of its own,
+    /// so that batches run between the steps in a simulated process too.
+    pub(super) fn flush_in_background(self: &Arc<Self>) {
+        if !self.buffer.claim_flush() {
+            return;
         }
-        Ok(())
+
+        let store = Arc::downgrade(self);
+        let step = move || {
+            let Some(store) = store.upgrade() else { return false };
+            store.buffer.continue_flush(&|error| store.dir.report(error))
+        };
+        tokio::spawn(async move { while spawn_blocking(step.clone()).await.unwrap_or(false) {} });
     }
 
     /// Makes the state durable, with a slot of at least `slot`.
     pub(super) fn sync(&self, slot: Slot) -> io::Result<()> {
-        // Most of the waiting happens here, where it holds up no batch.
-        let file = self.state().reader.map(|reader| Arc::clone(&reader.file));
-        file.ok_or_else(absent)?.sync()?;
-
-        self.commit(self.writer().as_mut().ok_or_else(absent)?, slot)
-    }
-
-    fn commit(&self, writer: &mut Writer, slot: Slot) -> io::Result<()> {
-        let mut state = self.state();
-        state.slot = state.slot.max(slot);
-        if state.slot > writer.synced {
-            self.write(&state, writer, Durability::Immediate)?;
-            writer.synced = state.slot;
-        }
-        Ok(())
+        self.buffer.sync(slot)
     }
 
     /// Makes the state durable, so that the next release replays nothing, and frees the file.
     pub(super) fn close(&self) -> io::Result<()> {
-        self.writer().take().map_or(Ok(()), |mut writer| self.commit(&mut writer, Slot::ZERO))
+        let mut known = self.exclude_batches();
+        let synced = known.take().map_or(Ok(()), |_| self.buffer.sync(Slot::ZERO));
+        self.buffer.close();
+        synced
     }
 
     /// Returns whether the file is empty, and was made for a start that has not succeeded.
@@ -267,14 +215,16 @@ impl Store {
 
     /// Frees the file, and leaves it as a crash would.
     pub(super) fn close_unsynced(&self) {
-        *self.writer() = None;
+        let mut known = self.exclude_batches();
+        *known = None;
+        self.buffer.close();
     }
 
     /// Deletes the database, to make room for a copy. Reads in progress fail.
     pub(super) fn discard(&self) -> io::Result<()> {
-        let mut writer = self.writer();
-        *writer = None;
-        *self.current() = Current::default();
+        let mut known = self.exclude_batches();
+        *known = None;
+        self.buffer.discard();
         self.wake_watchers();
 
         self.dir.release(&self.dir.join(TABLES));
@@ -318,12 +268,14 @@ impl Store {
         let copy = State::of(&database)?;
         let duplicates = Duplicates::find(&self.dir, &self.schema, &copy)?;
 
-        let mut writer = self.writer();
-        database.install(slot, &copy.summary)?;
-        self.dir.require(&self.dir.join(TABLES));
+        let mut known = self.exclude_batches();
+        self.buffer.replace(|| {
+            database.install(slot, &copy.summary)?;
+            self.dir.require(&self.dir.join(TABLES));
+            State::of(&database).map(|state| (database, state))
+        })?;
 
-        *self.current() = Current::of(State::of(&database)?);
-        *writer = Some(Writer { database, synced: slot, duplicates });
+        *known = Some(duplicates);
         self.wake_watchers();
         Ok(())
     }

@@ -142,7 +142,7 @@ impl Trial {
 
     fn commit(&mut self, tx: Transaction) -> io::Result<()> {
         self.state = tx.finish()?;
-        self.state.merge_layers();
+        self.state.merge_layers(0);
         if self.state.weight() > self.buffer_bytes {
             self.check_room(self.state.weight() as u64)?;
             let changes = self.state.changes();

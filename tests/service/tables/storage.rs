@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -14,6 +15,7 @@ use paxos::{Slot, SnapshotStream, StateMachine as _};
 use tempfile::tempdir;
 
 use super::map::{self, FILE, Map, Step, apply, rows, store};
+use crate::support::simulation::{Scratch, simulate};
 
 const ROWS: Table<u64, Bytes> = rows();
 const PAGE_BYTES: usize = 4096;
@@ -60,6 +62,28 @@ async fn killed_process_leaves_the_synced_slot_and_its_rows() {
     fs::copy(dir.path().join(FILE), copy.path().join(FILE)).unwrap();
     let copy = open(&copy).unwrap();
     assert_eq!((copy.applied(), contents(&copy)), (Slot::new(5), blobs(1, 10)));
+}
+
+#[test]
+fn batch_that_fills_a_layer_is_answered_before_that_is_written() {
+    simulate(async {
+        let dir = Scratch::new();
+        let mut tables = open(dir.path()).unwrap();
+        let has_last_row = || {
+            let file = paxos_env::fs::read(dir.path().join(FILE)).unwrap();
+            let row = blob(199, 16);
+            file.windows(row.len()).any(|text| row == *text)
+        };
+
+        let steps = blobs(200, 20).into_iter().map(|(key, value)| Step::Insert(key, value));
+        apply(&mut tables, vec![steps.collect()]).await;
+        assert!(!has_last_row());
+        assert_eq!(contents(&tables), blobs(200, 20));
+
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(has_last_row());
+        assert_eq!(contents(&tables), blobs(200, 20));
+    });
 }
 
 #[tokio::test]

@@ -383,15 +383,21 @@ fn write_rows(entries: &mut Table<'_>, changes: &[(Bytes, Change)]) -> Result<u6
     // empty. Every third row is held back, and then goes into those pages.
     let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
     let mut replaced_bytes = 0;
+    let mut entry = Vec::new();
     for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
-        let previous_len = write_row(entries, key, change.as_ref())?;
+        let previous_len = write_row(entries, key, change.as_ref(), &mut entry)?;
         replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
     }
     Ok(replaced_bytes)
 }
 
-/// Writes or removes a row, and returns the length of its previous value.
-fn write_row(entries: &mut Table<'_>, key: &[u8], row: Option<&Row>) -> Result<usize, redb::Error> {
+/// Writes or removes a row, and returns the length of its previous value. `entry` is a buffer to reuse.
+fn write_row(
+    entries: &mut Table<'_>,
+    key: &[u8],
+    row: Option<&Row>,
+    entry: &mut Vec<u8>,
+) -> Result<usize, redb::Error> {
     let mut parts = 0;
     let previous = if let Some(Row { value, hash }) = row {
         let len =
@@ -402,7 +408,12 @@ fn write_row(entries: &mut Table<'_>, key: &[u8], row: Option<&Row>) -> Result<u
             rest.advance(part_len);
             parts += 1;
         }
-        entries.insert(key, &[&hash.to_le_bytes()[..], &len.to_le_bytes(), rest].concat()[..])?
+
+        entry.clear();
+        entry.extend_from_slice(&hash.to_le_bytes());
+        entry.extend_from_slice(&len.to_le_bytes());
+        entry.extend_from_slice(rest);
+        entries.insert(key, &entry[..])?
     } else {
         entries.remove(key)?
     };

@@ -4,6 +4,7 @@
 //! [`open_tables`] runs one. The library stores the applied slot, syncs, makes images, keeps a
 //! digest, and verifies every page that it reads.
 
+mod arena;
 mod audit;
 mod buffer;
 mod checks;

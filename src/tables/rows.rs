@@ -7,6 +7,8 @@ use bytes::Bytes;
 use paxos_core::snapshot::ImageHasher;
 use serde::{Deserialize, Serialize};
 
+use super::arena::SHARED_BYTES_MAX;
+
 /// The length of the prefix that names a key's table.
 pub(super) const PREFIX_BYTES: usize = 5;
 /// The first byte of every row's key.
@@ -59,6 +61,8 @@ pub(super) fn bytes_of(key: &[u8], row: Option<&Row>) -> usize {
 pub(super) struct Layer {
     changes: BTreeMap<Bytes, Change>,
     weight: usize,
+    /// What replaced, undone and refused rows may still take in an arena.
+    dropped_bytes: usize,
 }
 
 impl Layer {
@@ -72,7 +76,12 @@ impl Layer {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.weight - self.changes.len() * (ROW_WEIGHT - ROW_MEMORY)
+        self.weight - self.changes.len() * (ROW_WEIGHT - ROW_MEMORY) + self.dropped_bytes
+    }
+
+    /// Counts a row of this length, which the layer does not keep.
+    pub(super) fn on_dropped(&mut self, bytes: usize) {
+        self.dropped_bytes += bytes.min(2 * SHARED_BYTES_MAX);
     }
 
     /// Sets or, with `None`, forgets the change of a key. Returns the previous one.
@@ -85,11 +94,15 @@ impl Layer {
             Some(change) => self.changes.insert(key, change),
             None => self.changes.remove(&key),
         };
-        self.weight -= previous.as_ref().map_or(0, weigh);
+        if let Some(weight) = previous.as_ref().map(weigh) {
+            self.weight -= weight;
+            self.on_dropped(weight - ROW_WEIGHT);
+        }
         previous
     }
 
     pub(super) fn absorb(&mut self, newer: Self) {
+        self.dropped_bytes += newer.dropped_bytes;
         for (key, change) in newer.changes {
             self.replace(key, Some(change));
         }

@@ -7,12 +7,13 @@ use core::marker::PhantomData;
 use core::ops::Bound;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use paxos_core::trace::Digest;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::arena::Arena;
 use super::index::{AnyIndex, DeclaredIndex};
 use super::key::{self, Key, PAST};
 use super::migration::{DeclaredMigration, Migration};
@@ -87,7 +88,7 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
             is_moved: false,
             types: TypeId::of::<Self>(),
             droppable: droppable.to_vec(),
-            defaults: Mutex::default(),
+            encoder: Mutex::default(),
             fingerprint: fingerprint_of::<K, V>(droppable),
             order: KeyOrder::of::<K>(),
             verify_key: key::verify::<K>,
@@ -130,7 +131,7 @@ pub struct Declared {
     pub(super) types: TypeId,
     /// The fields whose data may be dropped.
     droppable: Vec<String>,
-    defaults: Mutex<Defaults>,
+    encoder: Mutex<Encoder>,
     /// `None` if a change of the types could go unnoticed.
     pub(super) fingerprint: Option<u64>,
     pub(super) order: Option<KeyOrder>,
@@ -139,6 +140,15 @@ pub struct Declared {
     name_key: fn(&Self, &[u8]) -> io::Result<Named>,
     check_key: fn(&Self, &[u8]) -> io::Result<()>,
     check_value: fn(&Self, &Row) -> io::Result<()>,
+}
+
+/// What the writes to one table reuse.
+#[derive(Debug, Default)]
+struct Encoder {
+    defaults: Defaults,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    arena: Arena,
 }
 
 /// A pair of a table's key and value.
@@ -218,27 +228,39 @@ impl Declared {
         value: &V,
     ) -> io::Result<NewRow> {
         let encode = || {
-            let (key, names) = self.encode_key(key)?;
-            self.verify_new_row(NewRow { key: key.into(), names, row: self.encode(value)? })
+            let mut guard = self.encoder();
+            let encoder = &mut *guard;
+            let mut key_bytes = core::mem::take(&mut encoder.key);
+            key_bytes.extend(self.prefix);
+            let names = key::append(key, &mut key_bytes).map_err(|error| self.error(error))?;
+            let outcome =
+                stored::encode(value, &mut encoder.defaults, core::mem::take(&mut encoder.value));
+            let (mut value_bytes, hash) = outcome.map_err(|error| self.error(error))?;
+            self.verify_new_row(&key_bytes, names, &value_bytes)?;
+
+            let key = encoder.arena.take(&mut key_bytes);
+            let value = encoder.arena.take(&mut value_bytes);
+            encoder.key = key_bytes;
+            encoder.value = value_bytes;
+            Ok(NewRow { key, names, row: Row { value, hash } })
         };
         self.catching("cannot store a row", encode)
     }
 
-    fn verify_new_row(&self, new: NewRow) -> io::Result<NewRow> {
-        let bytes = new.key.len() + new.row.value.len();
+    fn verify_new_row(&self, key: &[u8], names: u32, value: &[u8]) -> io::Result<()> {
+        let bytes = key.len() + value.len();
         if bytes > ROW_BYTES_MAX {
             return Err(self.error(format_args!(
                 "a row takes {bytes} bytes, more than {ROW_BYTES_MAX}; split it into several"
             )));
         }
 
-        (self.verify_key)(&new.key[PREFIX_BYTES..], new.names).map_err(|why| {
+        (self.verify_key)(&key[PREFIX_BYTES..], names).map_err(|why| {
             self.error(format_args!(
                 "a key could not be decoded again: {why}; make its `Deserialize` read what its \
                  `Serialize` writes"
             ))
-        })?;
-        Ok(new)
+        })
     }
 
     /// Turns a panic in the user's code into an error.
@@ -253,11 +275,8 @@ impl Declared {
         })
     }
 
-    fn encode<V: Value>(&self, value: &V) -> io::Result<Row> {
-        let mut defaults = self.defaults.lock().unwrap_or_else(PoisonError::into_inner);
-        let (bytes, hash) =
-            stored::encode(value, &mut defaults).map_err(|error| self.error(error))?;
-        Ok(Row { value: bytes.into(), hash })
+    fn encoder(&self) -> MutexGuard<'_, Encoder> {
+        self.encoder.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Decodes a value. For a command, which may write it back, it must keep all its data.
@@ -278,7 +297,9 @@ impl Declared {
     /// Checks that writing `value` back would change `row` only in fields that may be dropped.
     fn check_kept<V: Value>(&self, row: &Row, value: &V) -> io::Result<()> {
         // With the same hash, any unknown fields held their defaults.
-        if self.encode(value)?.hash == row.hash {
+        let outcome = stored::encode(value, &mut self.encoder().defaults, Vec::new());
+        let (_, hash) = outcome.map_err(|error| self.error(error))?;
+        if hash == row.hash {
             return Ok(());
         }
 

@@ -135,7 +135,11 @@ impl Transaction {
     }
 
     pub(super) fn try_insert_row(&mut self, position: usize, new: NewRow) -> Result<(), Duplicate> {
-        self.check_unique(position, &new)?;
+        if let Err(duplicate) = self.check_unique(position, &new) {
+            self.layer().on_dropped(new.key.len() + new.row.value.len());
+            return Err(duplicate);
+        }
+
         let NewRow { key, names, row } = new;
         let table = &self.schema.tables[position];
         self.compare_new_key(table, &key);

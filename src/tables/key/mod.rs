@@ -22,6 +22,7 @@ pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
 pub(super) use self::reader::{decode, decode_start, describe, describe_as_amounts};
 pub use self::timestamp::Timestamp;
 pub(super) use self::writer::append;
+use crate::types::codec::cbor::scratch;
 
 const END: u8 = 0;
 const NULL: u8 = 1;
@@ -74,8 +75,11 @@ impl<B, C, D> Prefix<(String, B, C, D)> for str {}
 
 /// Checks that `K` reads `bytes` as a key with the same encoding and the same names.
 pub(super) fn verify<K: Key>(bytes: &[u8], names: u32) -> Result<(), Error> {
-    let mut rewritten = Vec::new();
-    if append(&decode::<K>(bytes)?, &mut rewritten)? == names && rewritten == bytes {
+    let key = decode::<K>(bytes)?;
+    let is_same = scratch::with(|rewritten| {
+        append(&key, rewritten).map(|found| found == names && rewritten[..] == *bytes)
+    });
+    if is_same? {
         return Ok(());
     }
     Err(serde::de::Error::custom("its types, fields or variants are not those that were written"))

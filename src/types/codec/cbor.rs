@@ -17,7 +17,7 @@ pub(crate) mod loss;
 pub(crate) mod named;
 mod outline;
 mod reader;
-mod scratch;
+pub(crate) mod scratch;
 #[cfg(feature = "tables")]
 pub(crate) mod stored;
 mod writer;

@@ -2,7 +2,6 @@
 
 use core::cell::RefCell;
 use std::io;
-use std::rc::Rc;
 
 use serde::Serialize;
 
@@ -19,17 +18,16 @@ pub(crate) struct Named {
 
 impl Named {
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
-        let named = Rc::new(RefCell::new(Self::default()));
-        let shared = Rc::clone(&named);
-        let observer = Box::new(move |mark| {
+        let named = RefCell::new(Self::default());
+        let observer = |mark| {
             if let Mark::Type(name) = mark {
-                let named = &mut *shared.borrow_mut();
+                let named = &mut *named.borrow_mut();
                 named.types.push((named.bytes.len(), name));
             }
-        });
+        };
 
         let output = Output(&named);
-        writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(observer))
+        writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(&observer))
             .map_err(|fault| error::<T>("encode", fault))?;
         Ok(named.take())
     }

@@ -11,7 +11,7 @@ thread_local! {
 
 /// Lends `work` an empty buffer. A nested call gets another.
 #[inline]
-pub(super) fn with<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+pub(crate) fn with<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let mut buffer = borrow();
     let result = work(&mut buffer);
     give_back(buffer);

@@ -8,7 +8,6 @@ use core::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::catch_unwind;
-use std::rc::Rc;
 
 use ciborium_ll::Header;
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,6 +24,7 @@ const NESTING_MAX: usize = DEFAULT_NESTING_MAX + 128;
 /// A probe decodes the whole value, so structs that are deeper or wider than this get none.
 const PROBED_DEPTH_MAX: usize = 8;
 const PROBED_FIELDS_MAX: usize = 256;
+const INLINE_FIELDS: usize = 8;
 /// The most defaults that are remembered.
 const DEFAULTS_MAX: usize = 1 << 14;
 /// A longer string is hashed with CRC-32C, which is several times as fast.
@@ -40,12 +40,13 @@ const BREAK: u8 = 0xff;
 #[derive(Debug, Default)]
 pub(crate) struct Defaults(BTreeMap<u64, u64>);
 
-/// Returns the encoding of `value`, which has been read back, and its hash.
+/// Returns the encoding of `value`, which has been read back, and its hash. It may reuse the empty `buffer`.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     value: &T,
     defaults: &mut Defaults,
+    buffer: Vec<u8>,
 ) -> Result<(Vec<u8>, u64), CodecError> {
-    let marked = if let Some(marked) = with_byte_strings(value) {
+    let marked = if let Some(marked) = with_byte_strings(value, buffer) {
         marked
     } else {
         let mut bytes = Vec::new();
@@ -76,7 +77,10 @@ pub(crate) fn dropped<T: Serialize + DeserializeOwned>(
     loss::dropped(bytes, copy, allowed, NESTING_MAX)
 }
 
-fn with_byte_strings<T: Serialize + DeserializeOwned>(value: &T) -> Option<Marked> {
+fn with_byte_strings<T: Serialize + DeserializeOwned>(
+    value: &T,
+    mut buffer: Vec<u8>,
+) -> Option<Marked> {
     scratch::with(|bytes| {
         let form = writer::write_in_form(value, Form::ByteString, NESTING_MAX, &mut *bytes).ok()?;
         let (copy, fidelity) = reader::read_with_fidelity::<T>(bytes, NESTING_MAX).ok()?;
@@ -85,7 +89,8 @@ fn with_byte_strings<T: Serialize + DeserializeOwned>(value: &T) -> Option<Marke
             return None;
         }
 
-        let copy = Marked::of(&copy, Form::ByteString, bytes.len())?;
+        buffer.reserve_exact(bytes.len());
+        let copy = Marked::of(&copy, Form::ByteString, buffer)?;
         (copy.bytes == *bytes || Histogram::of(&copy.bytes) == Histogram::of(bytes)).then_some(copy)
     })
 }
@@ -94,7 +99,13 @@ type Rewrite = fn(&[u8], Form) -> Option<Marked>;
 
 /// Decodes and encodes again. The type may panic without the field that a probe omits.
 fn rewrite<T: Serialize + DeserializeOwned>(bytes: &[u8], form: Form) -> Option<Marked> {
-    let rewrite = || Marked::of(&reader::read::<T>(bytes, NESTING_MAX).ok()?, form, bytes.len());
+    let rewrite = || {
+        Marked::of(
+            &reader::read::<T>(bytes, NESTING_MAX).ok()?,
+            form,
+            Vec::with_capacity(bytes.len()),
+        )
+    };
     catch_unwind(rewrite).ok().flatten()
 }
 
@@ -120,19 +131,17 @@ impl io::Write for Output<'_> {
 }
 
 impl Marked {
-    fn of<T: Serialize>(value: &T, form: Form, capacity: usize) -> Option<Self> {
-        let bytes = Vec::with_capacity(capacity);
-        let marked = Rc::new(RefCell::new(Self { bytes, form, marks: Vec::new() }));
-        let shared = Rc::clone(&marked);
-        let observer = Box::new(move |mark| {
+    fn of<T: Serialize>(value: &T, form: Form, bytes: Vec<u8>) -> Option<Self> {
+        let marked = RefCell::new(Self { bytes, form, marks: Vec::new() });
+        let observer = |mark| {
             if !matches!(mark, Mark::Type(_)) {
-                let marked = &mut *shared.borrow_mut();
+                let marked = &mut *marked.borrow_mut();
                 marked.marks.push((marked.bytes.len(), mark));
             }
-        });
+        };
 
-        writer::write_observed(value, form, NESTING_MAX, Output(&marked), Some(observer)).ok()?;
-        Rc::into_inner(marked).map(RefCell::into_inner)
+        writer::write_observed(value, form, NESTING_MAX, Output(&marked), Some(&observer)).ok()?;
+        Some(marked.into_inner())
     }
 
     fn mark_of(&self, item: Item<'_>) -> Option<Mark> {
@@ -263,13 +272,19 @@ impl Walk<'_> {
     }
 
     fn fields(&mut self, item: Item<'_>, path: u64) -> Hashes {
-        let entries: Vec<_> = item.entries().collect();
+        // Most structs have few fields, which then need no allocation.
+        let mut rest = item.entries().fuse();
+        let first: [_; INLINE_FIELDS] = core::array::from_fn(|_| rest.next());
+        let rest: Vec<_> = rest.collect();
+        let entries = first.iter().flatten().chain(&rest).copied();
+
         // The variants of a tagged or untagged enum share a path, but not their defaults.
-        let variant = entries.iter().fold(path, |sum, (name, value)| {
-            let is_tag = self.marked.mark_of(*value) == Some(Mark::Tag);
+        let variant = entries.clone().fold(path, |sum, (name, value)| {
+            let is_tag = self.marked.mark_of(value) == Some(Mark::Tag);
             sum.wrapping_add(hash_bytes(if is_tag { value.0 } else { name.0 }))
         });
-        let is_probed = self.depth < PROBED_DEPTH_MAX && entries.len() <= PROBED_FIELDS_MAX;
+        let is_probed =
+            self.depth < PROBED_DEPTH_MAX && INLINE_FIELDS + rest.len() <= PROBED_FIELDS_MAX;
 
         let mut hashes = Hashes::default();
         self.depth += 1;

@@ -35,20 +35,20 @@ pub(super) enum Mark {
     Type(Name),
 }
 
-type Observer = Box<dyn Fn(Mark)>;
+type Observer<'a> = &'a dyn Fn(Mark);
 
 /// The state that all levels of one value share.
-struct Traversal {
+struct Traversal<'a> {
     nesting: RefCell<Guard>,
     allowed: Form,
     used: Cell<Form>,
-    observer: Option<Observer>,
+    observer: Option<Observer<'a>>,
 }
 
-impl Traversal {
+impl Traversal<'_> {
     #[inline]
     fn mark(&self, mark: Mark) {
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = self.observer {
             observer(mark);
         }
     }
@@ -91,7 +91,7 @@ pub(super) fn write_observed<T: Serialize>(
     allowed: Form,
     nesting_max: usize,
     out: impl io::Write,
-    observer: Option<Observer>,
+    observer: Option<Observer<'_>>,
 ) -> Result<Form, Fault> {
     let nesting = RefCell::new(Guard::new(Limits::request(nesting_max)));
     let traversal = Traversal { nesting, allowed, used: Cell::new(Form::Array), observer };
@@ -107,7 +107,7 @@ pub(super) fn write_observed<T: Serialize>(
 /// A value, or one of the serializer's compound states, with the traversal's guard.
 struct Guarded<'g, T> {
     inner: T,
-    traversal: &'g Traversal,
+    traversal: &'g Traversal<'g>,
 }
 
 impl<T: Serialize + ?Sized> Serialize for Guarded<'_, &T> {
@@ -133,7 +133,7 @@ impl Serialize for Null {
 
 struct Writer<'g, S> {
     inner: S,
-    traversal: &'g Traversal,
+    traversal: &'g Traversal<'g>,
     /// The number of `Some`s entered since the last byte was written.
     somes: usize,
 }

@@ -377,8 +377,10 @@ impl Auditor {
         self.incomplete_since = (reports.len() + usize::from(is_partial) < members)
             .then(|| self.incomplete_since.unwrap_or(now));
 
+        // The replica that was left out may hold the state that a diverged one has lost to.
+        let needs_all = is_partial && reports.values().any(|report| report.is_diverged);
         // Rule H10.
-        if !verdict.losers.is_empty() && depth == Depth::Quick {
+        if needs_all || !verdict.losers.is_empty() && depth == Depth::Quick {
             self.step = Step::Scheduled(Depth::Thorough, now);
             return;
         }
@@ -551,7 +553,103 @@ impl Auditor {
 
 #[cfg(test)]
 mod tests {
+    use paxos_core::ballot::Ballot;
+
+    use super::super::{Fingerprint, Timeouts};
     use super::*;
+
+    /// The leader of these followers, when it awaits no further report.
+    struct Leader([ReplicaId; 2]);
+
+    impl Group for Leader {
+        fn id(&self) -> ReplicaId {
+            ReplicaId::new(1)
+        }
+
+        fn incarnation(&self) -> Incarnation {
+            Incarnation::new(1)
+        }
+
+        fn leader(&self) -> Option<Ballot> {
+            None
+        }
+
+        fn leads(&self) -> bool {
+            true
+        }
+
+        fn peers(&self) -> &[ReplicaId] {
+            &self.0
+        }
+
+        fn is_voter(&self, _: ReplicaId) -> bool {
+            true
+        }
+
+        fn incarnations(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
+            self.0.into_iter().map(|id| (id, Incarnation::new(1)))
+        }
+
+        fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
+            self.incarnations()
+        }
+
+        fn version(&self, _: ReplicaId) -> Option<Version> {
+            Some(Version::Pasts)
+        }
+
+        fn committed(&self) -> Slot {
+            Slot::new(9)
+        }
+
+        fn committed_by_leader(&self) -> Slot {
+            self.committed()
+        }
+
+        fn applied(&self) -> Slot {
+            self.committed()
+        }
+
+        fn is_hosted(&self) -> bool {
+            false
+        }
+
+        fn is_being_replaced(&self) -> bool {
+            false
+        }
+
+        fn is_repairing(&self) -> bool {
+            false
+        }
+
+        fn timeouts(&self) -> Timeouts {
+            Timeouts { heartbeat: CHECK_DELAY, election: CHECK_DELAY, request: CHECK_DELAY }
+        }
+    }
+
+    #[test]
+    fn check_without_the_leader_confirms_only_replicas_that_serve() {
+        let group = Leader([2, 3].map(ReplicaId::new));
+        for (is_diverged, confirmations) in [(false, 2), (true, 0)] {
+            let fingerprint = Some(Fingerprint::default());
+            let report = Report { fingerprint, is_diverged, ..Report::default() };
+            let step = Step::Collecting(Check {
+                slot: group.committed(),
+                depth: Depth::Quick,
+                began: Time::ZERO,
+                is_partial: true,
+                has_verified: false,
+                reports: group.0.map(|id| (id, report.clone())).into(),
+            });
+            let left_out = Some((group.id(), 1));
+            let mut auditor = Auditor { may_guess: true, step, left_out, ..Auditor::default() };
+
+            let mut outputs = Vec::new();
+            auditor.judge_check(&group, &mut outputs, Time::ZERO);
+            assert_eq!(outputs.len(), confirmations);
+            assert_eq!(matches!(auditor.step, Step::Scheduled(Depth::Thorough, _)), is_diverged);
+        }
+    }
 
     /// Returns the past that a check in slot 9 gives to two of three replicas with this report.
     fn confirmed_past(report: &Report, lacks_reports: bool) -> Option<Past> {

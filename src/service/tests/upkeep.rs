@@ -2,11 +2,11 @@
 
 use core::any::type_name;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use serde::Serializer;
 
-use super::audits::{alarm, confirmed, shared};
+use super::audits::{alarm, confirmed, shared, until};
 use super::*;
 use crate::app::inspect::SIMULATED_CPU_TIME;
 use crate::service::TestCluster;
@@ -30,6 +30,8 @@ struct Probe {
     hashes: AtomicU64,
     encodings: AtomicU64,
     corruption: AtomicU64,
+    /// Holds up quick checks. A thorough one hashes a restored copy, which has its own probe.
+    is_starved: AtomicBool,
 }
 
 #[derive(Clone, Deserialize)]
@@ -57,6 +59,11 @@ impl Serialize for Costly {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if type_name::<S>().contains("::fields::") {
             self.spend(&self.probe.hashes, HASH_COST);
+            let mut waited = Duration::ZERO;
+            while self.probe.is_starved.load(Ordering::Relaxed) && waited < PATIENCE * 2 {
+                std::thread::sleep(HASH_COST);
+                waited += HASH_COST;
+            }
         } else if !type_name::<S>().contains("::footprint::") {
             self.spend(&self.probe.encodings, ENCODING_COST);
         }
@@ -213,4 +220,20 @@ async fn record_is_the_same_with_the_hash_of_a_comparison() {
     let inspection = access.inspector.inspect(Depth::Quick).await.unwrap();
     let capture = access.replayable.capture_hashed(inspection.fingerprint).unwrap();
     assert_eq!(capture.record, access.replayable.capture().unwrap().record);
+}
+
+#[tokio::test]
+async fn replica_with_a_starved_quick_check_answers_the_thorough_one() {
+    let cluster = TestCluster::new(3).unwrap();
+    let nodes = cluster.start(|| Costly::new(Kind::Forking)).await.unwrap();
+    let starved = probe_of(&nodes[0]).await;
+    starved.is_starved.store(true, Ordering::Relaxed);
+    probe_of(&nodes[1]).await.corruption.store(1000, Ordering::Relaxed);
+    nodes[0].execute(String::new()).await.unwrap();
+
+    let applied = shared(&nodes[0]).applied();
+    let is_confirmed = || shared(&nodes[0]).status().comparison.confirmed > Some(applied);
+    until("a verdict with the starved replica", is_confirmed).await;
+    starved.is_starved.store(false, Ordering::Relaxed);
+    until("the alarm", || alarm(&shared(&nodes[1])).is_some()).await;
 }

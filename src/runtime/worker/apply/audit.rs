@@ -36,12 +36,20 @@ pub(super) struct Auditee<M: StateMachine> {
     /// Decodes commands without counting the fields that it ignores.
     codec: Arc<dyn CommandCodec<M::Command>>,
     /// The last inspection of a forked state.
-    background: Option<JoinHandle<()>>,
+    background: Option<(Depth, JoinHandle<()>)>,
     /// The count of ignored fields that the standing accounts for.
     fields_ignored: u64,
 }
 
 impl<M: StateMachine> Auditee<M> {
+    /// Returns whether an earlier check is in the way. A quick one may be starved at its low
+    /// priority, so it gives way to a check that can make a replica lose.
+    fn skips_check(&self, depth: Depth) -> bool {
+        self.background.as_ref().is_some_and(|(running, task)| {
+            !task.is_finished() && (depth == Depth::Quick || *running != Depth::Quick)
+        })
+    }
+
     /// Marks the state as lossy if a field of a command was ignored since the last call.
     fn note_ignored_fields(&mut self, shared: &Shared) {
         let count = shared.fields_ignored.load(Ordering::Relaxed);
@@ -125,9 +133,8 @@ impl<M: StateMachine> Applier<M> {
             }
 
             let Some(auditee) = &mut self.auditee else { continue };
-            let is_hashing = auditee.background.as_ref().is_some_and(|task| !task.is_finished());
             // The leader takes this replica for absent, and checks again.
-            if is_hashing && matches!(marker.action, Action::Check(_)) {
+            if matches!(marker.action, Action::Check(depth) if auditee.skips_check(depth)) {
                 continue;
             }
 
@@ -149,7 +156,15 @@ impl<M: StateMachine> Applier<M> {
 
     async fn carry_out(&mut self, task: Task) -> Result<(), StopReason> {
         match task {
-            Task::Inspect(depth, report) => self.report_state(depth, *report).await,
+            Task::Inspect(depth, report) => {
+                // A late report must not replace this one.
+                if let Some(auditee) = &mut self.auditee
+                    && let Some((_, earlier)) = auditee.background.take()
+                {
+                    earlier.abort();
+                }
+                self.report_state(depth, *report).await;
+            }
             Task::Snapshot => {
                 let image = self.image(Slot::ZERO).await?;
                 self.notify_driver(AuditEvent::Image(image));
@@ -236,7 +251,7 @@ impl<M: StateMachine> Applier<M> {
         };
 
         if is_forked {
-            auditee.background = Some(tokio::spawn(reporting));
+            auditee.background = Some((depth, tokio::spawn(reporting)));
         } else {
             self.inbox.drive(reporting).await.expect("an inspection catches the state's panics");
         }

@@ -3,9 +3,12 @@
 //! The tail that the group would otherwise keep is given up. A snapshot is made only if trimming
 //! through the existing one was not enough.
 
+use core::time::Duration;
+
 use paxos_core::ids::{Slot, Time};
 
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::snapshot_state::Snapshots;
 
 /// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
 pub(super) const GRACE_TIMEOUTS: u32 = 2;
@@ -16,6 +19,15 @@ pub(super) struct PendingTrim {
     pub(super) through: Slot,
     /// The time after which lagging peers no longer delay it.
     grace_until: Time,
+}
+
+impl Snapshots {
+    /// Also ends the wait after a costly snapshot. A peer's download cancels the trim, and then only
+    /// automatic snapshots limit the log.
+    fn begin_trim(&mut self, trim: PendingTrim) {
+        self.pending_trim = Some(trim);
+        self.maker.cost = Duration::ZERO;
+    }
 }
 
 impl Driver {
@@ -31,7 +43,7 @@ impl Driver {
         let through = through.unwrap_or_else(|| self.replica.committed());
         let through = self.spare_peers(through, excess_bytes, now);
         let grace_until = now.after(self.config.election_timeout * GRACE_TIMEOUTS);
-        self.snapshots.pending_trim = Some(PendingTrim { through, grace_until });
+        self.snapshots.begin_trim(PendingTrim { through, grace_until });
     }
 
     /// Makes the snapshot that the pending trim needs, and then trims.
@@ -69,5 +81,27 @@ impl Driver {
         {
             self.begin_snapshot(now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::driver::snapshot_state::SnapshotInit;
+    use crate::types::options::NodeOptions;
+
+    #[test]
+    fn costly_snapshot_stops_waiting_even_if_the_trim_is_cancelled() {
+        let options = NodeOptions { snapshot_log_bytes: 1 << 20, ..NodeOptions::default() };
+        let second = Duration::from_secs(1);
+        let applied = Slot::new(9);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, second, Time::ZERO);
+        snapshots.maker.cost = second;
+        snapshots.count_delivered(applied, 2 << 20);
+        assert!(!snapshots.is_due(applied, &options, Time::ZERO));
+
+        snapshots.begin_trim(PendingTrim { through: applied, grace_until: Time::ZERO });
+        snapshots.pending_trim = None;
+        assert!(snapshots.is_due(applied, &options, Time::ZERO));
     }
 }

@@ -63,7 +63,7 @@ pub(super) struct Maker {
     pub(super) last_at: Time,
     pub(super) retry: Retry,
     pub(super) took: Duration,
-    /// The CPU time of an app's last snapshot.
+    /// The CPU time of an app's last snapshot, or zero once the log is over its budget.
     pub(super) cost: Duration,
     pub(super) failed: Option<String>,
     pub(super) made: u64,

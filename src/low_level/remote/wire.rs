@@ -663,15 +663,22 @@ impl Assembler {
     }
 }
 
+/// Returns a frame's kind, and its group if it is routed.
+fn kind_and_group(body: &[u8]) -> (Option<&u8>, Option<&[u8]>) {
+    let is_routed = body.get(3) == Some(&1);
+    (body.first(), body.get(16..24).filter(|_| is_routed))
+}
+
 /// Returns the length of the first body in `bytes`, with the whole frames that share its buffer.
-/// They are of its kind, so that a command in the log keeps no queries in memory.
+/// They are of its kind and group, so that a log keeps only its own commands in memory.
 fn shared_len(bytes: &[u8], first_len: usize) -> usize {
+    let first = kind_and_group(&bytes[..first_len]);
     let bytes = &bytes[..bytes.len().min(SHARED_BYTES_MAX)];
     let mut end = first_len;
     while let Some(rest) = bytes.get(end..)
         && let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>()
         && let Some(body) = rest.get(..u32::from_le_bytes(*length) as usize)
-        && body.first() == bytes.first()
+        && kind_and_group(body) == first
     {
         end += LENGTH_BYTES + body.len();
     }

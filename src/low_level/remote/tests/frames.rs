@@ -211,3 +211,21 @@ fn small_frames_of_one_kind_share_a_buffer() {
     let is_alone: Vec<_> = bodies.iter().map(Bytes::is_unique).collect();
     assert_eq!(is_alone, [false, false, true, true, true]);
 }
+
+#[test]
+fn requests_of_different_groups_share_no_buffer() {
+    let mut stream: Vec<u8> = Vec::new();
+    for (number, group) in [(1_u64, 7_u64), (2, 7), (3, 8), (4, 7)] {
+        stream.extend([24, 0, 0, 0, 4, 4, 0, 1, 0, 0, 0, 0]);
+        stream.extend(number.to_le_bytes());
+        stream.extend(group.to_le_bytes());
+    }
+
+    let mut assembler = Assembler::new(64);
+    let mut rest = &stream[..];
+    let bodies: Vec<_> = core::iter::from_fn(|| assembler.next(&mut rest).unwrap()).collect();
+
+    let is_alone: Vec<_> = bodies.iter().map(Bytes::is_unique).collect();
+    assert_eq!(is_alone, [false, false, true, true]);
+    assert!(bodies.into_iter().all(|body| wire::decode(body).is_ok()));
+}

@@ -567,7 +567,7 @@ mod tests {
         }
 
         fn incarnation(&self) -> Incarnation {
-            Incarnation::new(1)
+            Incarnation::new(1, 0)
         }
 
         fn leader(&self) -> Option<Ballot> {
@@ -587,7 +587,7 @@ mod tests {
         }
 
         fn incarnations(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
-            self.0.into_iter().map(|id| (id, Incarnation::new(1)))
+            self.0.into_iter().map(|id| (id, Incarnation::new(1, 0)))
         }
 
         fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {

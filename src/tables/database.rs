@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - The slot and the summary are written in the same transaction as the rows that they cover.
+//! - The slot and the summary of a durable commit cover exactly its rows. [`Database::write_ahead`] lets
+//!   rows run ahead of them, but only in volatile commits, which a crash or a drop undoes together.
 //! - A file gets its final name only when it is complete and durable.
 
 use core::ops::Deref;
@@ -20,7 +21,7 @@ use paxos_env::fs::{self, File};
 use paxos_storage::private;
 use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
-use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
+use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
 use super::rows::{Bounds, Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
@@ -50,6 +51,10 @@ const KEY_COPIES: usize = 8;
 const REPLACED_SHARE: u64 = 32;
 const REPLACED_BYTES_MIN: u64 = 4 << 20;
 const REPLACED_BYTES_MAX: u64 = 256 << 20;
+/// A durable commit that has replaced more than this is followed by one that frees those pages.
+const UNRECLAIMED_BYTES_MAX: u64 = 16 << 20;
+/// Volatile pages are synced in amounts of this size, so that no fsync takes long.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 /// A file that only grows stays below this many times the space that its rows need.
 const EXCESS_FACTOR: u64 = 4;
 
@@ -81,6 +86,8 @@ pub(super) struct Database {
     unfinished: Option<PathBuf>,
     /// An upper bound on the pages that were replaced since the last durable commit.
     replaced_bytes: u64,
+    /// The same for the pages that the last commit has left to the next, or 0 if it was volatile.
+    unreclaimed_bytes: u64,
     /// Whether a commit stays volatile however many pages it keeps from reuse. Rule H20.
     pub(super) defers_durability: bool,
     /// Each commit stores them. Release 0.1.4 leaves them out, so they never outlast its writes.
@@ -106,7 +113,7 @@ impl Database {
         // The last run may have ended between a rename and its fsync.
         fs::sync_dir(dir)?;
 
-        let file = PageFile::new(file)?;
+        let file = PageFile::new(file, Caches::within(cache_bytes))?;
         Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?.with_stored_fingerprints()
     }
 
@@ -115,7 +122,7 @@ impl Database {
         let file = File::open(dir.join(TABLES))?;
         read_header(&file, &mut [])?;
 
-        let file = PageFile::new(file)?;
+        let file = PageFile::new(file, Caches::within(cache_bytes))?;
         let overlay = Overlay::new(Backend(Arc::clone(&file)))?;
         Self::on(overlay, file, cache_bytes)?.with_stored_fingerprints()
     }
@@ -129,7 +136,7 @@ impl Database {
         let path = dir.join(UNFINISHED);
         remove_if_present(&path)?;
 
-        let file = PageFile::new(private::create_env_file(&path)?)?;
+        let file = PageFile::new(private::create_env_file(&path)?, Caches::within(cache_bytes))?;
         let mut database = Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?;
         database.unfinished = Some(path);
         database.fingerprints = fingerprints;
@@ -141,7 +148,7 @@ impl Database {
         let path = dir.join(name);
         remove_if_present(&path)?;
 
-        let file = PageFile::new(private::create_env_file(&path)?)?;
+        let file = PageFile::new(private::create_env_file(&path)?, Caches::within(cache_bytes))?;
         fs::remove_file(&path)?;
         fs::sync_dir(dir)?;
         Self::on(Backend(Arc::clone(&file)), file, cache_bytes)
@@ -158,8 +165,9 @@ impl Database {
         file: Arc<PageFile>,
         cache_bytes: usize,
     ) -> io::Result<Self> {
+        let redb_bytes = Caches::within(cache_bytes).redb;
         let redb = call(&file, || {
-            Ok(redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend)?)
+            Ok(redb::Builder::new().set_cache_size(redb_bytes).create_with_backend(backend)?)
         })?;
         let fingerprints = Fingerprints::new();
         Ok(Self {
@@ -167,6 +175,7 @@ impl Database {
             file,
             unfinished: None,
             replaced_bytes: 0,
+            unreclaimed_bytes: 0,
             defers_durability: false,
             fingerprints,
         })
@@ -223,10 +232,36 @@ impl Database {
         self.redb.as_ref().expect("it has not been dropped")
     }
 
+    /// Fails if any use of the file has failed.
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        self.file.drain()
+    }
+
     /// Returns a reader of the last commit.
     pub(super) fn reader(&self) -> io::Result<Reader> {
         let entries = call(&self.file, || Ok(self.redb().begin_read()?.open_table(ENTRIES)?))?;
         Ok(Reader { entries, file: Arc::clone(&self.file) })
+    }
+
+    /// Commits some sorted changes of a later slot. The next [`Database::write`] must complete that slot.
+    pub(super) fn write_ahead(&mut self, changes: &[(Bytes, Change)]) -> io::Result<()> {
+        if core::mem::take(&mut self.unreclaimed_bytes) > UNRECLAIMED_BYTES_MAX {
+            // The last commit is durable, and this one has the same rows.
+            call(&self.file, || commit(self.redb().begin_write()?, true))?;
+        }
+
+        self.replaced_bytes += call(&self.file, || {
+            let transaction = self.redb().begin_write()?;
+            let replaced_bytes = write_rows(&mut transaction.open_table(ENTRIES)?, changes)?;
+            commit(transaction, false)?;
+            Ok(replaced_bytes)
+        })?;
+
+        self.file.drain()?;
+        if self.file.unsynced_bytes() > UNSYNCED_BYTES_MAX {
+            self.file.sync()?;
+        }
+        Ok(())
     }
 
     /// Commits `changes`, which are sorted by key, with at least the given durability.
@@ -246,36 +281,23 @@ impl Database {
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
 
-        self.replaced_bytes = call(&self.file, || {
-            let mut transaction = self.redb().begin_write()?;
+        (self.replaced_bytes, self.unreclaimed_bytes) = call(&self.file, || {
+            let transaction = self.redb().begin_write()?;
             let mut entries = transaction.open_table(ENTRIES)?;
             entries.insert(PROGRESS, &progress[..])?;
             if entries.get(DIVIDER)?.is_none() {
                 entries.insert(DIVIDER, &[][..])?;
             }
 
-            // redb splits a full page in the middle, so ascending keys would leave all pages half
-            // empty. Every third row is held back, and then goes into those pages.
-            let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
-            let mut replaced_bytes = self.replaced_bytes;
-            for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
-                let previous_len = write_row(&mut entries, key, change.as_ref())?;
-                replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
-            }
+            let replaced_bytes = self.replaced_bytes + write_rows(&mut entries, changes)?;
             drop(entries);
 
             let is_due = replaced_bytes > limit && !self.defers_durability;
-            if matches!(durability, Durability::Immediate) || is_due {
-                // This commits in two phases. Without it, redb reads the whole file after a crash.
-                transaction.set_quick_repair(true);
-                replaced_bytes = 0;
-            } else {
-                transaction.set_durability(Durability::None)?;
-            }
-            transaction.commit()?;
-            Ok(replaced_bytes)
+            let is_durable = matches!(durability, Durability::Immediate) || is_due;
+            commit(transaction, is_durable)?;
+            Ok(if is_durable { (0, replaced_bytes) } else { (replaced_bytes, 0) })
         })?;
-        Ok(())
+        self.file.drain()
     }
 }
 
@@ -345,8 +367,37 @@ fn split_entry(mut entry: &[u8]) -> (Head, &[u8]) {
     (Head { hash: entry.get_u64_le(), len: entry.get_u32_le() as usize }, entry)
 }
 
-/// Writes or removes a row, and returns the length of its previous value.
-fn write_row(entries: &mut Table<'_>, key: &[u8], row: Option<&Row>) -> Result<usize, redb::Error> {
+fn commit(mut transaction: redb::WriteTransaction, is_durable: bool) -> Result<(), redb::Error> {
+    if is_durable {
+        // This commits in two phases. Without it, redb reads the whole file after a crash.
+        transaction.set_quick_repair(true);
+    } else {
+        transaction.set_durability(Durability::None)?;
+    }
+    Ok(transaction.commit()?)
+}
+
+/// Writes sorted changes, and returns an upper bound on the bytes of the pages that they replace.
+fn write_rows(entries: &mut Table<'_>, changes: &[(Bytes, Change)]) -> Result<u64, redb::Error> {
+    // redb splits a full page in the middle, so ascending keys would leave all pages half
+    // empty. Every third row is held back, and then goes into those pages.
+    let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
+    let mut replaced_bytes = 0;
+    let mut entry = Vec::new();
+    for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
+        let previous_len = write_row(entries, key, change.as_ref(), &mut entry)?;
+        replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
+    }
+    Ok(replaced_bytes)
+}
+
+/// Writes or removes a row, and returns the length of its previous value. `entry` is a buffer to reuse.
+fn write_row(
+    entries: &mut Table<'_>,
+    key: &[u8],
+    row: Option<&Row>,
+    entry: &mut Vec<u8>,
+) -> Result<usize, redb::Error> {
     let mut parts = 0;
     let previous = if let Some(Row { value, hash }) = row {
         let len =
@@ -357,7 +408,12 @@ fn write_row(entries: &mut Table<'_>, key: &[u8], row: Option<&Row>) -> Result<u
             rest.advance(part_len);
             parts += 1;
         }
-        entries.insert(key, &[&hash.to_le_bytes()[..], &len.to_le_bytes(), rest].concat()[..])?
+
+        entry.clear();
+        entry.extend_from_slice(&hash.to_le_bytes());
+        entry.extend_from_slice(&len.to_le_bytes());
+        entry.extend_from_slice(rest);
+        entries.insert(key, &entry[..])?
     } else {
         entries.remove(key)?
     };

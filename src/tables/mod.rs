@@ -4,13 +4,16 @@
 //! [`open_tables`] runs one. The library stores the applied slot, syncs, makes images, keeps a
 //! digest, and verifies every page that it reads.
 
+mod arena;
 mod audit;
+mod buffer;
 mod checks;
 mod copy;
 mod database;
 mod duplicates;
 mod file;
 mod fingerprint;
+mod flush;
 mod history;
 mod image;
 mod index;
@@ -27,6 +30,7 @@ mod order;
 mod overlay;
 mod pacing;
 mod panics;
+mod pending;
 pub(crate) mod progress;
 mod ranges;
 mod reads;

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use paxos_core::snapshot::ImageHasher;
 use serde::{Deserialize, Serialize};
 
+use super::arena::SHARED_BYTES_MAX;
+
 /// The length of the prefix that names a key's table.
 pub(super) const PREFIX_BYTES: usize = 5;
 /// The first byte of every row's key.
@@ -15,6 +17,8 @@ pub(super) const ROW: u8 = 1;
 pub(super) const ENTRY: u8 = 3;
 /// What a row counts for in a [`Layer`] beyond its bytes, since writing it may rewrite a page.
 pub(super) const ROW_WEIGHT: usize = 2048;
+/// The memory that it takes there beyond its bytes.
+const ROW_MEMORY: usize = 224;
 
 pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 
@@ -47,11 +51,18 @@ pub(super) struct Head {
 /// A row's new content, or `None` if it was removed.
 pub(super) type Change = Option<Row>;
 
+/// Returns the length of a change's key and value.
+pub(super) fn bytes_of(key: &[u8], row: Option<&Row>) -> usize {
+    key.len() + row.map_or(0, |row| row.value.len())
+}
+
 /// Changes that the database does not have yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer {
     changes: BTreeMap<Bytes, Change>,
     weight: usize,
+    /// What replaced, undone and refused rows may still take in an arena.
+    dropped_bytes: usize,
 }
 
 impl Layer {
@@ -64,6 +75,15 @@ impl Layer {
         self.weight
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.weight - self.changes.len() * (ROW_WEIGHT - ROW_MEMORY) + self.dropped_bytes
+    }
+
+    /// Counts a row of this length, which the layer does not keep.
+    pub(super) fn on_dropped(&mut self, bytes: usize) {
+        self.dropped_bytes += bytes.min(2 * SHARED_BYTES_MAX);
+    }
+
     /// Sets or, with `None`, forgets the change of a key. Returns the previous one.
     pub(super) fn replace(&mut self, key: Bytes, change: Option<Change>) -> Option<Change> {
         let fixed = ROW_WEIGHT + key.len();
@@ -74,11 +94,15 @@ impl Layer {
             Some(change) => self.changes.insert(key, change),
             None => self.changes.remove(&key),
         };
-        self.weight -= previous.as_ref().map_or(0, weigh);
+        if let Some(weight) = previous.as_ref().map(weigh) {
+            self.weight -= weight;
+            self.on_dropped(weight - ROW_WEIGHT);
+        }
         previous
     }
 
     pub(super) fn absorb(&mut self, newer: Self) {
+        self.dropped_bytes += newer.dropped_bytes;
         for (key, change) in newer.changes {
             self.replace(key, Some(change));
         }

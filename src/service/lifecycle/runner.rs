@@ -131,10 +131,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     tasks.spawn(schedule::run(Arc::clone(&parts.backups), settings.backup.clone()));
     tasks.spawn(rotation::follow(Arc::clone(&parts.members)));
     tasks.spawn(secret_check::run(Arc::clone(&parts.members)));
-    // It reads the real process's memory, which would differ between runs of a seed.
-    if !paxos_env::is_simulated() {
-        tasks.spawn(Arc::clone(&parts.surveyor).keep_measuring());
-    }
+    tasks.spawn(Arc::clone(&parts.surveyor).keep_measuring());
     for problem in misread.into_iter().chain(opened.interrupted_recovery.clone()) {
         state.problems.report(problem);
     }

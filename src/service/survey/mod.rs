@@ -90,7 +90,8 @@ impl Surveyor {
             }
         };
         let resources = async {
-            loop {
+            // The real process's memory would differ between runs of a seed.
+            while !paxos_env::is_simulated() {
                 let dir = self.dir.clone();
                 let read = spawn_blocking(move || (fs::space(dir).ok(), resident_bytes()));
                 let (space, memory_bytes) = read.await.unwrap_or_default();

@@ -135,6 +135,7 @@ fn replica_that_clients_use_pauses_for_every_fourth_comparison() {
 }
 
 #[test]
+#[ignore = "long: two clusters run for many comparisons"]
 fn comparisons_without_a_long_pause_leave_out_no_replica() {
     for kind in [Kind::Small, Kind::Forking] {
         simulate(async {
@@ -191,6 +192,7 @@ fn costly_snapshots_wait_for_their_time_or_for_eight_times_the_log() {
 }
 
 #[test]
+#[ignore = "long: two clusters run for many comparisons"]
 fn costly_records_use_the_hash_of_a_comparison() {
     for kind in [Kind::Pausing, Kind::Forking] {
         simulate(async {

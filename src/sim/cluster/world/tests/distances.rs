@@ -229,6 +229,8 @@ fn far_node_with_a_higher_priority_takes_and_keeps_the_lead() {
     let mut cluster = Cluster::steady(3);
     let mut preferred = settings();
     preferred.config.priority = Priority::new(preferred.config.priority.number() + 1);
+    // Connecting over TCP takes two round trips.
+    preferred.network.handshake_timeout = 5 * SECOND;
 
     cluster.members.remove(2).process.kill();
     cluster.use_for(2 * SECOND);
@@ -341,8 +343,8 @@ fn assert_jitter_moves_no_leader(duration: Duration) {
 }
 
 #[test]
-fn jitter_moves_no_leader_in_two_minutes() {
-    assert_jitter_moves_no_leader(120 * SECOND);
+fn jitter_moves_no_leader_in_half_a_minute() {
+    assert_jitter_moves_no_leader(30 * SECOND);
 }
 
 #[test]

@@ -79,7 +79,9 @@ pub(super) struct PageFile {
     header: Mutex<Header>,
     /// Each run of pages has one place here, which it may share with others.
     checksums: Vec<Mutex<Checksums>>,
-    /// Only the thread that writes to redb changes it. Readers share it while that writes the file.
+    /// Held to change `pending`, so that no page is added between writing and clearing it.
+    writing: Mutex<()>,
+    /// Readers share it while its pages are written.
     pending: RwLock<Pending>,
     pending_bytes_max: usize,
     unsynced_bytes: AtomicU64,
@@ -118,6 +120,7 @@ impl PageFile {
             used: Mutex::default(),
             header: Mutex::default(),
             checksums: (0..=caches.checksums / PAGE_BYTES).map(|_| Mutex::default()).collect(),
+            writing: Mutex::default(),
             pending: RwLock::default(),
             pending_bytes_max: caches.pending,
             unsynced_bytes: AtomicU64::new(0),
@@ -180,6 +183,7 @@ impl PageFile {
     }
 
     fn write_pending(&self, file: &File) -> io::Result<()> {
+        let _writing = lock(&self.writing);
         let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
         let mut joined = Vec::new();
         for run in pending.in_order().chunk_by(|a, b| a.0 / RUN_PAGES == b.0 / RUN_PAGES) {
@@ -211,9 +215,10 @@ impl PageFile {
 
     fn write_run(&self, file: &File, first: u64, pages: &[u8]) -> io::Result<()> {
         for (content, page) in pages.chunks(PAGE_BYTES).zip(first..) {
+            let writing = lock(&self.writing);
             let mut pending = self.pending.write().unwrap_or_else(PoisonError::into_inner);
             if !pending.push(page, content, self.pending_bytes_max) {
-                drop(pending);
+                drop((pending, writing));
                 self.write_pending(file)?;
             }
         }
@@ -222,7 +227,6 @@ impl PageFile {
 
     fn read_run(&self, file: &File, first: u64, out: &mut [u8]) -> io::Result<()> {
         let count = out.len() / PAGE_BYTES;
-        // No reader's commit refers to such a page, so this is the thread that writes.
         if self.pending.read().unwrap_or_else(PoisonError::into_inner).has_any(first, count) {
             self.write_pending(file)?;
         }
@@ -426,5 +430,35 @@ impl redb::StorageBackend for Backend {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_in_order()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redb::StorageBackend as _;
+
+    use super::*;
+
+    #[test]
+    fn no_page_is_lost_when_two_threads_write_and_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = paxos_storage::private::create_env_file(&dir.path().join("pages")).unwrap();
+        let file = PageFile::new(file, Caches::within(1 << 20)).unwrap();
+        Backend(Arc::clone(&file)).set_len(3 * PAGE).unwrap();
+
+        let threads = [PAGE, 2 * PAGE].map(|offset| {
+            let backend = Backend(Arc::clone(&file));
+            paxos_env::thread::spawn("writer", move || {
+                let mut found = [0; PAGE_BYTES];
+                for byte in (0..=u8::MAX).cycle().take(2000) {
+                    backend.write(offset, &[byte; PAGE_BYTES]).unwrap();
+                    backend.read(offset, &mut found).unwrap();
+                    assert_eq!(found[0], byte);
+                }
+            })
+        });
+        for thread in threads {
+            thread.unwrap().join().unwrap();
+        }
     }
 }

@@ -58,6 +58,9 @@ fn backup_that_a_later_release_has_refused_opens_with_the_right_one() {
 
         RELEASE.set(2);
         assert_mentions(&cluster.start_tables::<Rooms>().await.unwrap_err(), "\"old\" has rows");
+        let record = fs::read(state_dir(&cluster, 0).join("migration-names")).unwrap_or_default();
+        assert_eq!(record, b"", "the refused start has recorded its level");
+
         RELEASE.set(1);
         for node in cluster.start_tables::<Rooms>().await.unwrap() {
             assert_eq!(node.read(|view| view.contains(OLD, &7)).await, Ok(true));

@@ -1,7 +1,9 @@
 //! `health`: shows each node's verdict, with the causes and remedies.
 
 use std::path::Path;
+use std::time::Duration;
 
+use paxos::ReplicaId;
 use paxos::admin::{Answer, HealthReport, Request};
 use serde_json::{Value, json};
 
@@ -30,7 +32,14 @@ pub(crate) fn run(target: &ManyNodes, can_stop: bool, is_cluster: bool) -> Resul
     let mut nodes = Vec::new();
     for (socket, answer) in sockets.iter().zip(answers) {
         let outcome = answer.and_then(|answer| {
-            let Answer::Health(report) = answer else { return Err(ask::unexpected(socket)) };
+            let Answer::Health(mut report) = answer else { return Err(ask::unexpected(socket)) };
+            if can_stop
+                && report.can_stop
+                && let Some(reason) = overlooked_link(socket, target.timeout)
+            {
+                report.can_stop = false;
+                report.needed_because = Some(reason);
+            }
             Ok(report)
         });
         nodes.push((socket, outcome));
@@ -61,6 +70,29 @@ pub(crate) fn run(target: &ManyNodes, can_stop: bool, is_cluster: bool) -> Resul
         (unready > 0).then(|| format!("not ready: {unready} of {} nodes", nodes.len()))
     };
     failure.map_or(Ok(()), |text| Err(Failure::Failed(text)))
+}
+
+/// Release 0.1.5 judges by its own links, but its survey shows those between the other members.
+fn overlooked_link(socket: &Path, timeout: Duration) -> Option<String> {
+    let Ok(Answer::Status(own)) = ask::one(socket, Request::Status, timeout) else { return None };
+    if own.release != "0.1.5" {
+        return None;
+    }
+
+    let survey = cluster::survey(socket, timeout).ok()?;
+    let others = survey.members.into_iter().filter(|member| member.id != own.replica);
+    let links = others.filter_map(|member| Some((member.id, member.report?.status.connected)));
+    let (one, other) = unlinked_pair(&links.collect::<Vec<_>>())?;
+    Some(format!(
+        "{one} has no link to {other}, and release 0.1.5 cannot tell whether a quorum remains"
+    ))
+}
+
+fn unlinked_pair(members: &[(ReplicaId, Vec<ReplicaId>)]) -> Option<(ReplicaId, ReplicaId)> {
+    members.iter().find_map(|(one, connected)| {
+        let (other, _) = members.iter().find(|(id, _)| id != one && !connected.contains(id))?;
+        Some((*one, *other))
+    })
 }
 
 fn as_json(socket: &Path, outcome: &Outcome) -> Value {
@@ -98,8 +130,21 @@ pub(crate) fn print_report(place: &str, report: &HealthReport) {
     match (&report.needed_because, &report.stop_assumes) {
         (Some(reason), _) => print_line(format_args!("  can be stopped now: no, {reason}")),
         (None, Some(assumed)) => {
-            print_line(format_args!("  can be stopped now: yes, if {assumed}"))
+            print_line(format_args!("  can be stopped now: yes, if {assumed}"));
         }
         (None, None) => print_line("  can be stopped now: yes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_link_between_members_that_answer_is_a_reason() {
+        let [asked, one, other] = [1, 2, 3].map(ReplicaId::new);
+        assert_eq!(unlinked_pair(&[(one, vec![asked]), (other, vec![asked])]), Some((one, other)));
+        assert_eq!(unlinked_pair(&[(one, vec![other]), (other, vec![one])]), None);
+        assert_eq!(unlinked_pair(&[(one, vec![asked])]), None);
     }
 }

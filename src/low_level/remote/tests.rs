@@ -8,7 +8,7 @@ mod frames;
 mod routed;
 mod server;
 #[cfg(feature = "service")]
-mod silence;
+mod silence_tests;
 #[cfg(feature = "service")]
 mod versions;
 

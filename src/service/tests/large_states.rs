@@ -26,6 +26,13 @@ struct Slow {
     control: Arc<Control>,
 }
 
+fn use_processor() {
+    let began = cpu_time();
+    while cpu_time().saturating_sub(began).as_millis() < 25 {
+        core::hint::spin_loop();
+    }
+}
+
 impl Serialize for Slow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let began = std::time::Instant::now();
@@ -35,6 +42,10 @@ impl Serialize for Slow {
         }
 
         self.control.encoding.fetch_sub(1, SeqCst);
+        // Records take turns only while they are costly, and one may precede the block.
+        if !self.control.forks {
+            use_processor();
+        }
         self.count.serialize(serializer)
     }
 }
@@ -54,11 +65,8 @@ impl App for Slow {
 
     /// Without forks, only snapshots and records serialize the state.
     fn digest(&self) -> Option<crate::StateDigest> {
-        let began = cpu_time();
-        while self.control.hashes_slowly.load(SeqCst)
-            && cpu_time().saturating_sub(began).as_millis() < 25
-        {
-            core::hint::spin_loop();
+        if self.control.hashes_slowly.load(SeqCst) {
+            use_processor();
         }
         (!self.control.forks).then_some(crate::StateDigest(self.count.into()))
     }

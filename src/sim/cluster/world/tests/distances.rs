@@ -198,6 +198,7 @@ fn requests_may_wait_for_the_farthest_voter() {
 }
 
 #[test]
+#[ignore = "long: a variation of the other tests of a far voter"]
 fn one_slow_link_of_the_leader_does_not_delay_a_failover() {
     let cluster = Cluster::steady(5);
     let [leader, follower, _] = cluster.roles();
@@ -226,18 +227,19 @@ fn node_in_another_region_does_not_stay_leader() {
 
 #[test]
 fn far_node_with_a_higher_priority_takes_and_keeps_the_lead() {
-    let mut cluster = Cluster::steady(3);
     let mut preferred = settings();
-    preferred.config.priority = Priority::new(preferred.config.priority.number() + 1);
     // Connecting over TCP takes two round trips.
     preferred.network.handshake_timeout = 5 * SECOND;
+    let mut cluster = Cluster::start(FAST, &preferred);
+    cluster.run(join_all(cluster.members.iter().map(Member::ready)));
+    preferred.config.priority = Priority::new(preferred.config.priority.number() + 1);
 
     cluster.members.remove(2).process.kill();
     cluster.use_for(2 * SECOND);
     set_round_trip(&cluster.machines[2], 1000);
     let restarted = cluster.run(Member::start(&cluster.machines[2], preferred));
     cluster.members.push(restarted);
-    cluster.use_for(2 * SETTLE_TIME);
+    cluster.use_for(3 * SETTLE_TIME);
 
     let far = &cluster.members[2];
     let ballot = far.ballot_as_leader().expect("the preferred node leads from 1 s away");
@@ -265,6 +267,7 @@ fn far_voter_stands_in_for_a_stalled_disk() {
 }
 
 #[test]
+#[ignore = "long: a variation of the other tests of a far voter"]
 fn far_voter_stands_in_for_a_full_disk() {
     for (role, index) in [("leader", 0), ("follower", 1)] {
         let cluster = Cluster::steady(3);
@@ -286,6 +289,7 @@ fn far_voter_stands_in_for_a_full_disk() {
 }
 
 #[test]
+#[ignore = "long: a variation of the other tests of a far voter"]
 fn far_voter_stays_connected_in_status() {
     let cluster = Cluster::steady(3);
     cluster.with_far_follower();

@@ -54,6 +54,7 @@ impl Links {
     }
 
     /// Returns the recent round trip of a working link.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only surveys show it"))]
     pub(crate) fn round_trip(&self, one: ReplicaId, other: ReplicaId) -> Option<Duration> {
         self.time(one, other).map(|time| time.recent)
     }

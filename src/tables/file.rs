@@ -434,6 +434,7 @@ impl redb::StorageBackend for Backend {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use redb::StorageBackend as _;
 

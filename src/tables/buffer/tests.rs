@@ -1,5 +1,7 @@
 //! These make the background's steps themselves, so that they can stop a flush anywhere.
 
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -32,7 +32,7 @@ const FIRST: ReplicaId = ReplicaId::new(1);
 struct Fault {
     greets_in: Duration,
     answers_in: Duration,
-    replaced_in: Duration,
+    replaced_after: Duration,
 }
 
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl Link {
             let reply: &[u8] = if replica == FIRST { b"first" } else { b"other" };
             (answer(request.number, Ok(reply)), fault.answers_in)
         } else {
-            let is_replaced = Instant::now() >= fault_at + fault.replaced_in;
+            let is_replaced = Instant::now() >= fault_at + fault.replaced_after;
             let leader = Some(if is_replaced { ReplicaId::new(3) } else { FIRST });
             (Frame::Welcome(Welcome { replica, leader, ..WELCOME }), fault.greets_in)
         };
@@ -143,11 +143,11 @@ fn simulate(test: impl Future<Output = ()>) {
 #[test]
 fn client_leaves_a_killed_leader_soon_after_the_election() {
     simulate(async {
-        for replaced_in in [SECOND / 2, SECOND, SECOND * 3 / 2] {
-            let fault = Fault { greets_in: NEVER, answers_in: NEVER, replaced_in };
+        for replaced_after in [SECOND / 2, SECOND, SECOND * 3 / 2] {
+            let fault = Fault { greets_in: NEVER, answers_in: NEVER, replaced_after };
             let served = send(CallKind::ExactlyOnce, SECOND / 500, fault).await;
             assert_eq!(served.by, "other");
-            assert!(served.took < replaced_in + SECOND / 3, "{:?}", served.took);
+            assert!(served.took < replaced_after + SECOND / 3, "{:?}", served.took);
         }
     });
 }
@@ -159,7 +159,7 @@ fn client_stays_with_a_follower_whose_disk_or_network_is_slow() {
             let fault = Fault {
                 greets_in: round_trip,
                 answers_in: 2 * SECOND,
-                replaced_in: Duration::ZERO,
+                replaced_after: Duration::ZERO,
             };
             let served = send(CallKind::ExactlyOnce, round_trip, fault).await;
             assert_eq!(served.by, "first");
@@ -171,7 +171,7 @@ fn client_stays_with_a_follower_whose_disk_or_network_is_slow() {
 #[test]
 fn client_stays_with_a_silent_node_that_still_leads() {
     simulate(async {
-        let fault = Fault { greets_in: NEVER, answers_in: 2 * SECOND, replaced_in: NEVER };
+        let fault = Fault { greets_in: NEVER, answers_in: 2 * SECOND, replaced_after: NEVER };
         assert_eq!(send(CallKind::ExactlyOnce, SECOND / 500, fault).await.by, "first");
     });
 }
@@ -179,7 +179,7 @@ fn client_stays_with_a_silent_node_that_still_leads() {
 #[test]
 fn command_that_cannot_be_retried_waits_for_a_paused_node() {
     simulate(async {
-        let fault = Fault { greets_in: 3 * SECOND, answers_in: 3 * SECOND, replaced_in: SECOND };
+        let fault = Fault { greets_in: 3 * SECOND, answers_in: 3 * SECOND, replaced_after: SECOND };
         assert_eq!(send(CallKind::AtMostOnce, SECOND / 500, fault).await.by, "first");
     });
 }

@@ -1,7 +1,8 @@
 //! Threads and blocking work. A simulated process has one thread, and does such work inline.
 
+use std::cell::Cell;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Work that a real process does on another thread.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -38,6 +39,22 @@ pub fn sleep(duration: Duration) {
 pub fn yield_now() {
     if !crate::is_simulated() {
         std::thread::yield_now();
+    }
+}
+
+/// Like [`yield_now`], but spends at most half of the thread's time on that.
+///
+/// On a busy machine, a yield waits for a turn of every other thread. A thread that yielded after
+/// each short step would get a small part of its share.
+pub fn yield_sparingly() {
+    thread_local! {
+        static NOT_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
+    }
+
+    let began = Instant::now();
+    if NOT_BEFORE.get().is_none_or(|time| time <= began) {
+        yield_now();
+        NOT_BEFORE.set(Some(began + began.elapsed() * 2));
     }
 }
 

@@ -289,9 +289,6 @@ pub(crate) fn stream(
         }
 
         let read = spawn_blocking(move || (reading.next(), reading)).await;
-        // The state machine has just consumed a piece; let other threads have the CPU.
-        paxos_env::thread::yield_now();
-
         match read {
             Ok((piece, reading)) => Some((piece?, Some(reading))),
             // The task panicked or the runtime is shutting down. Nothing else cancels it.

@@ -360,7 +360,7 @@ impl ApplyInbox {
     pub(super) async fn yield_now(&mut self) {
         if self.clock.now().since(self.slice_started_at) >= TIME_SLICE {
             tokio::task::yield_now().await;
-            paxos_env::thread::yield_now();
+            paxos_env::thread::yield_sparingly();
             self.slice_started_at = self.clock.now();
         }
     }

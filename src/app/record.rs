@@ -13,12 +13,13 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_env::thread;
 
 use super::image::{self, NESTING_MAX};
-use super::inspect::{cpu_time, encode, program, summarize, summarize_restored};
+use super::inspect::{cpu_time, encode, summarize, summarize_restored};
 use super::upkeep::{Upkeep, Urgency};
 use super::{App, Replicated, footprint};
 use crate::base::audit::{Capture, Fingerprint, Measurement, Replayable};
 use crate::types::codec::CodecError;
 use crate::types::codec::cbor::{self, STORED_NESTING_MAX, diff, fields, loss};
+use crate::types::codec::program::program;
 
 /// A stopping node tries to lock its state this often, since `apply` may never return.
 const LOCK_ATTEMPTS: u32 = 100;

@@ -21,11 +21,11 @@ use super::order::KeyOrder;
 use super::progress::PROGRESS;
 use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
 use super::{TableApp, fingerprint};
-use crate::app::inspect::{exact_program, program};
 use crate::types::codec::cbor::json;
 use crate::types::codec::cbor::loss::Loss;
 use crate::types::codec::cbor::named::Named;
 use crate::types::codec::cbor::stored::{self, Defaults};
+use crate::types::codec::program::{exact_program, program};
 use crate::types::error::panic_message;
 
 /// The most bytes of a key and its value together. redb takes three times as many.

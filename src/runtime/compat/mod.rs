@@ -42,6 +42,8 @@ struct Approved {
 pub(crate) struct Checker {
     pub(crate) schema: Schema,
     pub(crate) release: ReleaseId,
+    /// Identifies the command type in this executable.
+    program: Option<u64>,
     lineage: Mutex<Lineage>,
     approved: RwLock<Approved>,
     peers: Mutex<BTreeMap<ReplicaId, ReleaseId>>,
@@ -60,6 +62,7 @@ impl Checker {
         Self {
             schema,
             release,
+            program: None,
             lineage: Mutex::new(lineage),
             approved: RwLock::new(Approved { shapes: Vec::new(), generation: NonZeroU32::MIN }),
             peers: Mutex::default(),
@@ -68,6 +71,25 @@ impl Checker {
 
     pub(crate) fn lineage(&self) -> Bytes {
         lock(&self.lineage).encode()
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn in_program(self, program: Option<u64>) -> Self {
+        Self { program, ..self }
+    }
+
+    /// Returns the lineage as it is sent. The program follows it, where 0.1.5 ignores it.
+    pub(crate) fn lineage_and_program(&self) -> Bytes {
+        self.lineage()
+            .into_iter()
+            .chain(self.program.into_iter().flat_map(u64::to_le_bytes))
+            .collect()
+    }
+
+    /// Returns whether the peer that sent this runs the same executable.
+    pub(crate) fn is_own_program(&self, release: ReleaseId, sent: &[u8]) -> bool {
+        release == self.release
+            && self.program.is_some_and(|own| sent.ends_with(&own.to_le_bytes()))
     }
 
     /// Records a peer's release, and adds its lineage to this replica's.

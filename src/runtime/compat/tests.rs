@@ -318,3 +318,20 @@ fn replay_stops_at_a_field_that_was_renamed_without_an_alias() {
     assert!(new.check_logged(&payload.bytes).unwrap_err().0.contains("serde(alias)"));
     assert_eq!(new.check_logged(&encode(&Before { fee: 0 }).bytes), Ok(false));
 }
+
+#[test]
+fn only_the_same_release_in_the_same_known_executable_is_the_own_program() {
+    let schema = inspector::<Command>().schema;
+    let cases =
+        [0, 1].map(|level| [None, Some(7), Some(8)].map(|program| (level, program))).concat();
+    let start = |(level, program)| Checker::new(schema, level, &[]).in_program(program);
+    for &own in &cases {
+        for &other in &cases {
+            let peer = start(other);
+            let sent = peer.lineage_and_program();
+            let is_same = own == other && own.1.is_some();
+            assert_eq!(start(own).is_own_program(peer.release, &sent), is_same);
+            assert_eq!(Lineage::decode(&sent).unwrap().encode(), peer.lineage());
+        }
+    }
+}

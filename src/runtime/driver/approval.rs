@@ -4,8 +4,8 @@
 //!
 //! - Commands leave in the order in which they arrived. Admission control limits their number.
 //! - An answer counts only until its sender reconnects.
-//! - A command passes unasked only if every reachable member runs this release and has approved
-//!   each of its shapes.
+//! - A command passes unasked only if every reachable member runs this executable, or runs this
+//!   release and has approved each of its shapes.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -64,6 +64,8 @@ pub(super) struct Approvals {
     approvers: Option<Vec<ReplicaId>>,
     generation: NonZeroU32,
     unresponsive: BTreeSet<ReplicaId>,
+    /// The members that run this executable, and so read a command as this node does.
+    identical: BTreeSet<ReplicaId>,
     last_number: u64,
     started_at: Time,
     /// When a peer last connected.
@@ -78,6 +80,7 @@ impl Approvals {
             approvers: None,
             generation: NonZeroU32::MIN,
             unresponsive: BTreeSet::new(),
+            identical: BTreeSet::new(),
             // An answer to an earlier incarnation must match no question.
             last_number: u64::from(incarnation.boot()) << 44,
             started_at: now,
@@ -97,6 +100,7 @@ impl Approvals {
     pub(super) fn forget(&mut self, peer: ReplicaId, now: Time) {
         self.connected_at = now;
         self.unresponsive.remove(&peer);
+        self.identical.remove(&peer);
         self.approvers.iter_mut().for_each(|approvers| approvers.retain(|id| *id != peer));
         for question in self.questions() {
             question.responses.remove(&peer);
@@ -173,7 +177,7 @@ impl Driver {
 
     #[inline]
     fn forget_outdated_approvals(&mut self, checker: &Checker, now: Time) {
-        if self.approvals.approvers.as_ref().is_some_and(|ids| !self.includes_reachable(ids, now)) {
+        if self.approvals.approvers.as_ref().is_some_and(|ids| !self.includes_awaited(ids, now)) {
             self.approvals.approvers = None;
             self.approvals.generation = checker.forget_approvals();
         }
@@ -184,18 +188,19 @@ impl Driver {
         self.approvals.held.extend(arrived.map(|request| Held { request, question: None }));
     }
 
-    fn includes_reachable(&self, ids: &[ReplicaId], now: Time) -> bool {
-        self.replica.peers().iter().all(|peer| ids.contains(peer) || !self.is_reachable(*peer, now))
+    fn includes_awaited(&self, ids: &[ReplicaId], now: Time) -> bool {
+        self.replica.peers().iter().all(|peer| ids.contains(peer) || !self.is_awaited(*peer, now))
     }
 
     /// Returns whether commands wait for the peer. It has an election timeout to connect after this
     /// node starts, and another to be heard.
-    fn is_reachable(&self, peer: ReplicaId, now: Time) -> bool {
+    fn is_awaited(&self, peer: ReplicaId, now: Time) -> bool {
         let is_recent = |time| now.since(time) < self.config.election_timeout;
         if !self.incarnations.contains_key(&peer) {
             return is_recent(self.approvals.started_at);
         }
-        !self.approvals.unresponsive.contains(&peer)
+        !self.approvals.identical.contains(&peer)
+            && !self.approvals.unresponsive.contains(&peer)
             && (self.replica.hears(peer) || is_recent(self.approvals.connected_at))
     }
 
@@ -270,7 +275,7 @@ impl Driver {
         self.ask_members(checker, payload, question, now);
         let answered =
             self.peers_where(question, |response| !matches!(response, Response::Pending { .. }));
-        if !self.includes_reachable(&answered, now) {
+        if !self.includes_awaited(&answered, now) {
             return Verdict::Wait;
         }
 
@@ -320,7 +325,7 @@ impl Driver {
             approvers.retain(|peer| earlier.contains(peer));
         }
 
-        if self.includes_reachable(&approvers, now) {
+        if self.includes_awaited(&approvers, now) {
             self.approvals.approvers = Some(approvers);
             checker.approve(&question.shapes);
         }
@@ -403,7 +408,8 @@ impl Driver {
 
     pub(super) fn send_lineage(&mut self, to: ReplicaId) {
         if let Some(checker) = self.shared.checker.get().cloned() {
-            self.send_compat(&checker, to, Lane::Control, CompatFrame::Lineage(checker.lineage()));
+            let frame = CompatFrame::Lineage(checker.lineage_and_program());
+            self.send_compat(&checker, to, Lane::Control, frame);
         }
     }
 
@@ -451,6 +457,9 @@ impl Driver {
                 }
             }
             CompatFrame::Lineage(lineage) => {
+                if checker.is_own_program(release, &lineage) {
+                    self.approvals.identical.insert(from);
+                }
                 checker.merge(from, release, &lineage);
                 self.save_lineage(&checker.lineage());
             }

@@ -10,6 +10,7 @@ use super::app::MAIN;
 use super::checks::speed::{RoundTrips, Voters};
 use super::clients::{groups_of, send};
 use super::node::Node;
+use super::operator::settle;
 use super::outcome::{Broken, Check};
 use super::site::{POLL, Site};
 use super::surroundings;
@@ -26,6 +27,7 @@ const SAMPLES: usize = 7;
 
 /// Call it on a healthy cluster. It leaves the links slow, and a node down.
 pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
+    finish_rollout(site, rng).await;
     let groups = groups_of(site, site.contact(rng));
     let Some(&first) = groups.first().filter(|_| site.wanted().len() >= 3) else { return Ok(()) };
 
@@ -47,6 +49,23 @@ pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
     let checks = groups.iter().map(|group| check_commits(site, *group, &round_trips, rng.fork()));
     try_join_all(checks).await?;
     check_failover(site, first, &round_trips, rng).await
+}
+
+/// Rule U6 makes commands wait for each member of another release, however far it is.
+async fn finish_rollout(site: &Site, rng: &mut Rng) {
+    let mut outdated = site.wanted();
+    outdated.retain(|node| !node.config.borrow().is_upgraded);
+    if outdated.is_empty() || outdated.len() == site.wanted().len() {
+        return;
+    }
+
+    surroundings::make_fast(site);
+    site.is_upgraded.set(true);
+    for node in outdated {
+        site.kill(node);
+        site.start(node);
+    }
+    settle::settle(site, rng).await;
 }
 
 /// Draws slow nodes and slow links, which are often those of the group's leader.

@@ -9,6 +9,8 @@ pub(crate) mod cbor;
 pub(crate) mod checked;
 pub(crate) mod inspector;
 mod limits;
+#[cfg(feature = "service")]
+pub(crate) mod program;
 mod reader;
 mod shape;
 pub(crate) mod short_lived;

@@ -132,7 +132,8 @@ async fn assert_stops_at_fee(cluster: &TestCluster, index: usize) {
 
 /// **U6** A node proposes a command only after every reachable member that can be asked has said,
 /// in its current incarnation, that it reads that command, or commands of the same shapes, without
-/// loss. A field that the member's release has removed is no loss.
+/// loss. A field that the member's release has removed is no loss. A member says so of all commands
+/// by naming the node's own executable.
 #[test]
 fn u6_new_fields_and_variants_wait_for_the_last_member() {
     simulate(async {

@@ -160,6 +160,12 @@ fn far_voter_of_five_does_not_delay_a_failover() {
     cluster.with_far_follower();
 
     assert_within("failover beside a voter 1 s away", cluster.fail_over(), 1500 * MILLI);
+
+    // The new leader has sent no command yet, so it asks the members about this one (U6).
+    let began = cluster.world.now();
+    cluster.run(cluster.leader().unwrap().0.add(10)).unwrap();
+    let took = cluster.world.now().saturating_sub(began);
+    assert_within("first write beside a voter 1 s away", took, 2 * NEAR_COMMIT);
     assert_within("commit beside a voter 1 s away", cluster.commit_time(), NEAR_COMMIT);
 }
 

@@ -530,6 +530,18 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn first_timer_of_a_new_leader_does_not_wait_for_a_far_member() {
+        assert_passes(900_000_061, &[1, 2, 3], true);
+    }
+
+    #[test]
+    #[ignore = "long: a pinned seed of the cluster simulator"]
+    fn commits_are_fast_beside_a_far_member_once_the_rollout_ends() {
+        assert_passes_on_disk(900_000_074);
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

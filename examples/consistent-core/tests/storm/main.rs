@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use etcd_api::client::Client;
 use etcd_api::messages::{CompactionRequest, CompactionResponse, WatchCreateRequest};
-use tonic::Request;
+use tonic::{Code, Request};
 
 use crate::judge::{Event, judge};
 use crate::nodes::Nodes;
@@ -90,6 +90,21 @@ async fn revisions_give_a_linearizable_order_under_faults() {
     assert!(verdict.succeeded >= DONE_LEAST, "void: {verdict}");
 }
 
+/// Returns the revision of a write. An overloaded member rejects requests, and its clients retry.
+async fn put_when_admitted(client: &Client, key: &str, value: &Bytes) -> i64 {
+    let deadline = Instant::now() + SETTLE;
+    loop {
+        match client.put(key.to_owned(), value.clone()).await {
+            Err(status)
+                if status.code() == Code::ResourceExhausted && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            outcome => return outcome.unwrap(),
+        }
+    }
+}
+
 /// A client watches all keys and reads nothing during a million writes. No member buffers the
 /// events, and the client finally learns the oldest available revision.
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +128,7 @@ async fn a_watch_that_is_not_read_costs_no_memory() {
                 let (client, mut newest) = (Client::connect(&endpoint).await.unwrap(), 0);
                 for number in 0..each {
                     let key = format!("k{}", (writer * each + number) % 1_000);
-                    newest = client.put(key, value.clone()).await.unwrap();
+                    newest = put_when_admitted(&client, &key, &value).await;
                 }
                 newest
             })

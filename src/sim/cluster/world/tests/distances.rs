@@ -358,7 +358,7 @@ fn jitter_moves_no_leader_in_half_a_minute() {
 }
 
 #[test]
-#[ignore = "long: three nodes run for a simulated day"]
+#[ignore = "load: three nodes run for a simulated day"]
 fn jitter_moves_no_leader_of_whole_nodes_in_a_day() {
     assert_jitter_moves_no_leader(86_400 * SECOND);
 }

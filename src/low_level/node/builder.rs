@@ -597,7 +597,7 @@ fn start_checker<C: 'static>(
     if let Some(inspector) = codec.inspector() {
         let checker = Checker::new(inspector.schema, shared.known.machine, history.attachment());
         #[cfg(feature = "service")]
-        let checker = checker.in_program(crate::types::codec::program::program::<C>());
+        let checker = checker.in_program(crate::types::codec::program::linked_program::<C>());
         history.attach(&checker.lineage());
         shared.checker.get_or_init(|| Arc::new(checker));
     }

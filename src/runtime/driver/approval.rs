@@ -199,7 +199,11 @@ impl Driver {
         if !self.incarnations.contains_key(&peer) {
             return is_recent(self.approvals.started_at);
         }
-        !self.approvals.identical.contains(&peer)
+
+        // A near member's answer costs little, and shows that it has recorded the command's fields.
+        let is_exempt = self.approvals.identical.contains(&peer)
+            && self.timing.round_trip_to(peer) > self.timing.configured().heartbeat_interval;
+        !is_exempt
             && !self.approvals.unresponsive.contains(&peer)
             && (self.replica.hears(peer) || is_recent(self.approvals.connected_at))
     }

@@ -71,7 +71,7 @@ impl Timing {
         }
     }
 
-    fn round_trip_to(&self, peer: ReplicaId) -> Duration {
+    pub(super) fn round_trip_to(&self, peer: ReplicaId) -> Duration {
         let measured = self.measured.iter().find(|(_, id)| *id == peer);
         measured.map(|(time, _)| *time).unwrap_or_default()
     }
@@ -246,7 +246,7 @@ impl Driver {
     }
 
     /// Returns the round trip to the nearest connected voters that can elect a leader and commit.
-    fn round_trip_to_quorum(&self, now: Time) -> Option<Duration> {
+    pub(super) fn round_trip_to_quorum(&self, now: Time) -> Option<Duration> {
         let membership = self.replica.membership();
         let quorums = membership.quorums();
         let is_quorum = |set| quorums.is_prepare_quorum(set) && quorums.is_accept_quorum(set);

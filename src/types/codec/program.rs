@@ -39,6 +39,24 @@ fn hash_executable() -> io::Result<u64> {
     Ok(fields::hash_bytes(&bytes))
 }
 
+/// Like [`program`], but `None` unless this code is known to be a part of the executable. A shared
+/// library can change while the executable that loads it stays the same.
+pub(crate) fn linked_program<T: 'static>() -> Option<u64> {
+    static IS_LINKED: LazyLock<bool> =
+        LazyLock::new(|| is_in_executable(hash_executable as *const ()) == Some(true));
+    program::<T>().filter(|_| paxos_env::is_simulated() || *IS_LINKED)
+}
+
+#[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
+fn is_in_executable(code: *const ()) -> Option<bool> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // `startcode` and `endcode` are fields 26 and 27 in proc(5). The name is the second.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(23);
+    let start: usize = fields.next()?.parse().ok()?;
+    let end: usize = fields.next()?.parse().ok()?;
+    Some((start..end).contains(&code.addr()))
+}
+
 /// Like [`program`], but reads the whole executable, and so notices even a changed constant.
 #[cfg(feature = "tables")]
 pub(crate) fn exact_program<T: 'static>() -> Option<u64> {
@@ -49,4 +67,18 @@ pub(crate) fn exact_program<T: 'static>() -> Option<u64> {
     });
     let checksum = if paxos_env::is_simulated() { 0 } else { (*CHECKSUM)? };
     Some(program::<T>()? ^ u64::from(checksum))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_code_of_the_executable_counts_as_linked() {
+        assert!(linked_program::<u8>().is_some());
+        assert_ne!(linked_program::<u8>(), linked_program::<u16>());
+
+        let elsewhere = Box::new(0_u8);
+        assert_eq!(is_in_executable((&raw const *elsewhere).cast()), Some(false));
+    }
 }

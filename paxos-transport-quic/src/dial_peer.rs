@@ -64,7 +64,9 @@ impl Dialer<'_> {
             }
             // The peer opens reverse sockets only while the main connection exists.
             Route::Stream(Target::Reverse(..)) if self.purpose == Purpose::Main => {
-                Err(Close::lost("it last listened only on QUIC, so it has to dial this node"))
+                Err(Close::lost(
+                    "it last listened only on another transport, so it has to dial this node",
+                ))
             }
             Route::Stream(target) => self.over_stream(target).await,
         }

@@ -84,6 +84,7 @@ mod shared;
 #[cfg(feature = "sim")]
 mod simulated;
 mod stream_carrier;
+mod sync_stream;
 mod tcp;
 mod tls;
 mod transport;
@@ -104,4 +105,5 @@ pub use limits::Limits;
 pub use listener::{ListenOptions, ListenerHandle, QuicListener};
 pub use options::QuicOptions;
 pub use stream_carrier::{CustomCarrier, StreamCarrier};
+pub use sync_stream::SyncStream;
 pub use transport::{LinkStatus, QuicHandle, QuicTransport};

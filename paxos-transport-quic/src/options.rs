@@ -32,6 +32,7 @@ pub struct QuicOptions {
     pub(crate) tcp_listeners: Vec<TcpListener>,
     pub(crate) control: Option<ControlEndpoint>,
     pub(crate) limits: Limits,
+    pub(crate) dials_on_request: bool,
 }
 
 impl QuicOptions {
@@ -52,6 +53,7 @@ impl QuicOptions {
             tcp_listeners: Vec::new(),
             control: None,
             limits: Limits::default(),
+            dials_on_request: false,
         }
     }
 
@@ -71,6 +73,14 @@ impl QuicOptions {
     #[must_use]
     pub fn raw_public_keys(mut self) -> Self {
         self.form = Form::Raw;
+        self
+    }
+
+    /// Accepts links from all members, but dials one only on [`crate::QuicHandle::dial`]. This suits
+    /// a transport that runs beside another one.
+    #[must_use]
+    pub fn dial_on_request(mut self) -> Self {
+        self.dials_on_request = true;
         self
     }
 

@@ -17,7 +17,7 @@ use std::time::Instant;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::KeyPin;
 use paxos_core::port::{Lane, TransportEvent};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use crate::close::Close;
@@ -76,6 +76,8 @@ pub(crate) struct Peer {
     link: Mutex<Option<Link>>,
     linked: watch::Sender<bool>,
     dialling: watch::Sender<bool>,
+    /// Wakes the dialer of a transport that dials only on request.
+    pub(crate) dial_requested: Notify,
     /// Whether the last link ended because the peer shut down.
     shut_down: AtomicBool,
     /// The largest frame that both sides accept.
@@ -100,6 +102,7 @@ impl Peer {
             link: Mutex::new(None),
             linked: watch::Sender::new(false),
             dialling: watch::Sender::new(false),
+            dial_requested: Notify::new(),
             shut_down: AtomicBool::new(false),
             frame_max: AtomicU32::new(0),
             dropped,

@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - It listens only on the configured carriers.
+//! - Two ports with a custom carrier never fall back to TCP between them.
 //! - Once [`Port::close`] returns, its listeners are closed and it dials nothing.
 //! - Handshakes are limited in time and in number.
 
@@ -38,6 +39,8 @@ pub(crate) struct Port {
     carriers: Vec<Carrier>,
     /// Takes the place of TCP.
     custom: Option<CustomCarrier>,
+    /// Whether a member dials TCP where the custom carrier fails.
+    has_custom_fallback: bool,
     limits: Limits,
     handshakes: Arc<Handshakes>,
     /// Takes control connections, and all others until `replicas` is set.
@@ -92,6 +95,7 @@ impl Port {
         Self {
             carriers,
             custom,
+            has_custom_fallback: false,
             // A connection has at most two sockets.
             handshakes: Handshakes::new(limits.handshakes_max.saturating_mul(2)),
             limits,
@@ -102,6 +106,25 @@ impl Port {
             tcp_address: OnceLock::new(),
             is_closed: watch::Sender::new(false),
         }
+    }
+
+    /// Lets a custom carrier fall back to TCP, if `listen` shows that its addresses are those of an
+    /// IP network.
+    pub(crate) fn with_fallback_for(mut self, listen: &str) -> Self {
+        self.has_custom_fallback = !self.streams_use_ip()
+            && listen.parse::<SocketAddr>().is_ok()
+            && self.custom.as_ref().is_some_and(CustomCarrier::allows_tcp_fallback);
+        self
+    }
+
+    /// Returns whether it may dial a kind of socket that it does not listen on.
+    pub(crate) fn falls_back_to_tcp(&self) -> bool {
+        !self.has(Carrier::Tcp) || self.has_custom_fallback
+    }
+
+    /// Returns whether a socket to `remote` is of such a kind.
+    pub(crate) fn is_fallback(&self, remote: SocketAddr) -> bool {
+        !self.has(Carrier::Tcp) || (self.has_custom_fallback && remote != NO_ADDRESS)
     }
 
     pub(crate) fn has(&self, carrier: Carrier) -> bool {
@@ -190,6 +213,10 @@ impl Port {
             };
 
             let incoming = Incoming { handshake, remote };
+            if port.custom.is_some() && incoming.asks_for(tls::ALPN_FALLBACK) {
+                return tracing::debug!("a connection bypassed the carrier");
+            }
+
             let replicas = port.replicas.get().filter(|_| !incoming.asks_for(tls::ALPN_CONTROL));
             if let Some(handler) = replicas.or(port.control.get()) {
                 handler(incoming).await;
@@ -223,7 +250,7 @@ impl Port {
     }
 
     /// Calls `attempt` with the routes to `address`, each with a head start on the next, until one
-    /// succeeds.
+    /// succeeds. A member with a custom carrier tries TCP after all of them have failed.
     pub(crate) async fn dial<'a, C, A: Future<Output = Result<C, Close>>>(
         &'a self,
         address: &'a str,
@@ -253,7 +280,22 @@ impl Port {
         }
 
         let unresolved = || Close::lost("its name resolves to nothing");
-        dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))?
+        let failure = match dial::race(attempts).await {
+            Ok(answer) => return answer,
+            Err(close) => close.unwrap_or_else(unresolved),
+        };
+        if !self.has_custom_fallback || self.replicas.get().is_none() {
+            return Err(failure);
+        }
+
+        let lookup = timeout(self.limits.handshake_timeout, resolve::lookup(address));
+        let Ok(Ok(remotes)) = lookup.await else { return Err(failure) };
+        let mut attempts = Vec::new();
+        for remote in remotes {
+            let attempt = attempt(Route::Stream(Target::Fallback(remote)));
+            attempts.push(async move { attempt.await.map_err(|_| None) });
+        }
+        dial::race(attempts).await.map_err(|_| failure)
     }
 
     /// Returns the routes over the configured carriers, followed by those that reach a node with the

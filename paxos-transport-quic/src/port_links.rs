@@ -1,8 +1,8 @@
 //! Replicas' links on the sockets of a control endpoint's port.
 //!
-//! While a cluster changes its carrier, a node with only QUIC can dial one with only TCP, but not the
-//! other way round. The first therefore keeps one reverse socket open to the second, and treats it
-//! as an accepted socket once the second uses it.
+//! While a cluster changes its carrier, a node with only QUIC or a custom carrier can dial one with
+//! only TCP, but not the other way round. The first therefore keeps one reverse socket open to the
+//! second, and treats it as an accepted socket once the second uses it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use rustls::ServerConfig;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 
-use crate::carrier::Carrier;
 use crate::close::Close;
 use crate::connection::Connection;
 use crate::dial::{self, Backoff};
@@ -77,11 +76,13 @@ async fn accept(
 /// Keeps a reverse socket open to the peer whenever its link runs over a carrier that this process
 /// does not listen on.
 pub(crate) async fn offer_reverse_sockets(shared: Arc<Shared>, peer: Arc<Peer>) {
-    let Some(port) = shared.port.as_ref().filter(|port| !port.has(Carrier::Tcp)) else { return };
+    let Some(port) = shared.port.as_ref().filter(|port| port.falls_back_to_tcp()) else { return };
     let mut linked = peer.watch();
     loop {
-        let is_needed =
-            peer.link().as_ref().is_some_and(|link| matches!(link.connection, Connection::Tcp(_)));
+        let is_needed = peer.link().as_ref().is_some_and(|link| {
+            matches!(link.connection, Connection::Tcp(_))
+                && port.is_fallback(link.connection.remote_address())
+        });
         tokio::select! {
             // Cannot fail: this task holds the peer, which owns the sender.
             _ = linked.changed() => {}
@@ -91,7 +92,7 @@ pub(crate) async fn offer_reverse_sockets(shared: Arc<Shared>, peer: Arc<Peer>) 
 }
 
 async fn keep_offering(shared: &Shared, port: &Arc<Port>, peer: ReplicaId) {
-    tracing::info!(%peer, "the peer does not answer on QUIC, so its link runs over TCP");
+    tracing::info!(%peer, "the peer does not answer on this node's transport, so its link runs over TCP");
     let mut backoff = Backoff::new(&shared.limits);
     loop {
         match offer(shared, port, peer).await {
@@ -135,7 +136,7 @@ async fn open(
     let opening = async {
         let socket = target.connect().await?;
         tcp::client::watch(&socket, &shared.limits);
-        tcp::secure(socket, config).await
+        tcp::secure(socket, target.mark(config)).await
     };
     let opened = timeout(shared.limits.handshake_timeout, opening).await;
     let (socket, _) =

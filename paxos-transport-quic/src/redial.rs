@@ -32,6 +32,9 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                 backoff.reset();
             }
         } else if !shared.is_predecessor(peer.id) {
+            if shared.dials_on_request {
+                peer.dial_requested.notified().await;
+            }
             if peer.take_shut_down() {
                 // A peer that announced its shutdown is expected to be away for a while.
                 failures = Failures(Throttle::started_at(paxos_env::time::now()));

@@ -44,6 +44,7 @@ pub(crate) struct Shared {
     pub(crate) carrier: Carrier,
     /// The port of the control endpoint that the transport runs on. It overrides `carrier`.
     pub(crate) port: Option<Arc<Port>>,
+    pub(crate) dials_on_request: bool,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
     pub(crate) tcp: Arc<tcp::Registry>,
@@ -137,6 +138,7 @@ impl Shared {
             roster,
             carrier,
             port: None,
+            dials_on_request: false,
             endpoints,
             send_errors,
             tcp: Arc::default(),

@@ -25,10 +25,11 @@ impl<T: AsyncRead + AsyncWrite + Any + Send + Sync + Unpin> Duplex for T {}
 /// Opens and accepts reliable, ordered byte streams, such as Unix sockets or those of a tunnel.
 ///
 /// The library adds TLS, framing, time limits and reconnection. It passes addresses as they were
-/// configured, `NAME:NUMBER` apart from case, and never resolves them. They may come from other
+/// configured, `NAME:NUMBER` apart from case, and unresolved. They may come from other
 /// nodes, so check one before using it as a path. See `examples/unix_sockets.rs`.
 pub trait StreamCarrier: Send + Sync + 'static {
     /// A connection. Dropping it closes it, and reading must end once the other side is gone.
+    /// Wrap one that is not `Sync` in [`crate::SyncStream`].
     type Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static;
     /// The source of incoming connections. Dropping it releases its address.
     type Listener: Send + 'static;
@@ -44,6 +45,13 @@ pub trait StreamCarrier: Send + Sync + 'static {
 
     /// Connects to the node at `address`, which may be this one. The future may be dropped.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Returns whether a member that listens at an IP address may resolve an address that this
+    /// carrier cannot reach, and dial it over TCP. That links it to members without the carrier
+    /// while a cluster switches. Return `false` if nothing may be sent outside the carrier.
+    fn allows_tcp_fallback(&self) -> bool {
+        true
+    }
 }
 
 /// A [`StreamCarrier`] of any type. Cheap to clone.
@@ -66,6 +74,10 @@ impl CustomCarrier {
 
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Socket> {
         self.0.open(address).await
+    }
+
+    pub(crate) fn allows_tcp_fallback(&self) -> bool {
+        self.0.may_fall_back()
     }
 }
 
@@ -91,6 +103,8 @@ trait ErasedCarrier: Send + Sync {
     ) -> io::Result<BoxFuture<'static, ()>>;
 
     fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>>;
+
+    fn may_fall_back(&self) -> bool;
 }
 
 impl<C: StreamCarrier> ErasedCarrier for C {
@@ -115,5 +129,9 @@ impl<C: StreamCarrier> ErasedCarrier for C {
 
     fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>> {
         Box::pin(async move { Ok(Box::new(self.connect(address).await?) as Socket) })
+    }
+
+    fn may_fall_back(&self) -> bool {
+        self.allows_tcp_fallback()
     }
 }

@@ -48,6 +48,8 @@ pub(crate) const ALPN_BULK: &[u8] = b"paxos-bulk/1";
 pub(crate) const ALPN_TCP: &[u8] = b"paxos-tcp/1";
 /// A socket that a member opens so that the other side can dial it.
 pub(crate) const ALPN_TCP_REVERSE: &[u8] = b"paxos-tcp-reverse/1";
+/// Marks a TCP socket that was dialled because a custom carrier failed. It is never selected.
+pub(crate) const ALPN_FALLBACK: &[u8] = b"paxos-fallback/1";
 /// A remote client's TCP socket.
 pub(crate) const ALPN_TCP_CLIENT: &[u8] = b"paxos-tcp-client/1";
 /// A control connection, on the replicas' port.

@@ -147,6 +147,7 @@ impl QuicTransport {
         let mut shared =
             Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
         shared.port = options.control.as_ref().map(|control| Arc::clone(control.port()));
+        shared.dials_on_request = options.dials_on_request;
         let shared = Arc::new(shared);
         let handler = shared.port.as_ref().map(|_| port_links::handler(&shared)).transpose()?;
 
@@ -391,6 +392,14 @@ impl QuicTransport {
 }
 
 impl QuicHandle {
+    /// Makes one attempt to link to `member`, under [`QuicOptions::dial_on_request`]. Does nothing
+    /// during a link, another attempt or the pause after either, so repeat it as long as needed.
+    pub fn dial(&self, member: ReplicaId) {
+        if let Some(peer) = self.shared.peer(member) {
+            peer.dial_requested.notify_waiters();
+        }
+    }
+
     /// Also dials `member` at `address`, in place of any address suggested earlier.
     pub fn suggest_address(&self, member: ReplicaId, address: &str) {
         self.shared.roster.suggest(member, address.to_owned());

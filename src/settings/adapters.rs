@@ -1,5 +1,6 @@
 //! The choice of transport, and the parts of a node that a program supplies itself.
 
+use core::any::{type_name, type_name_of_val};
 use core::fmt;
 use core::panic::AssertUnwindSafe;
 use std::io;
@@ -24,6 +25,8 @@ pub(crate) struct Adapters {
     pub(crate) carrier: Option<CustomCarrier>,
     pub(crate) transport: Option<Factory<OpenTransport>>,
     pub(crate) storage: Option<Factory<OpenStorage>>,
+    pub(crate) carrier_type: Option<&'static str>,
+    pub(crate) transport_type: Option<&'static str>,
 }
 
 impl fmt::Debug for Adapters {
@@ -32,7 +35,7 @@ impl fmt::Debug for Adapters {
             .field("carrier", &self.carrier.is_some())
             .field("transport", &self.transport.is_some())
             .field("storage", &self.storage.is_some())
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 
@@ -54,11 +57,12 @@ impl Settings {
     /// The carrier takes the place of TCP, and `transport` defaults to it. A new node needs `listen`.
     #[must_use]
     pub fn carrier(mut self, carrier: impl StreamCarrier) -> Self {
+        self.adapters.carrier_type = Some(type_name_of_val(&carrier));
         self.adapters.carrier = Some(CustomCarrier::new(carrier));
         self
     }
 
-    /// Carries the frames between replicas over a [`Transport`] of your own, on all nodes alike.
+    /// Carries the frames between replicas over a [`Transport`] of your own.
     ///
     /// `open` is called once per start, when the node has its replica id. It also gets the key that
     /// the membership pins for this node. An adapter that was written for fixed members must add
@@ -66,7 +70,8 @@ impl Settings {
     /// another has a new id at the old address. It authenticates its peers itself.
     ///
     /// Founding, joining and remote clients still use `transport` or [`Settings::carrier`] at the
-    /// `listen` address, so the adapter needs another port or protocol.
+    /// `listen` address, so the adapter needs another port or protocol. Members without this
+    /// adapter are linked at that address too, which lets a cluster switch one node at a time.
     #[must_use]
     pub fn transport_adapter<T, F>(
         mut self,
@@ -80,6 +85,7 @@ impl Settings {
             let opening = open(format, key);
             Box::pin(async { Ok(Box::new(opening.await?) as Box<dyn Transport>) })
         });
+        self.adapters.transport_type = Some(type_name::<T>());
         self.adapters.transport = Some(Arc::new(AssertUnwindSafe(open)));
         self
     }

@@ -172,7 +172,7 @@ impl ControlEndpoint {
         credentials: ClusterCredentials,
         options: ControlOptions,
     ) -> Result<(Self, ControlListener), QuicError> {
-        let port = options.port()?;
+        let port = options.port()?.with_fallback_for(address);
         let ip_address = if port.resolves_names() {
             let own = ReplicaId::new(1);
             let peers = peers.iter().filter(|peer| *peer != address).cloned().collect();

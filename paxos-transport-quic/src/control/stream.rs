@@ -30,7 +30,8 @@ pub(super) async fn dial(shared: &Shared, config: ClientConfig, target: Target<'
             Close::lost(format!("{error}: is it running, and with the same transport?"))
         })?;
         tcp::client::watch(&socket, limits);
-        let (mut socket, certificates) = tcp::secure(socket, config).await.map_err(lost)?;
+        let (mut socket, certificates) =
+            tcp::secure(socket, target.mark(config)).await.map_err(lost)?;
 
         socket.write_u64_le(shared.dialer_id).await.map_err(lost)?;
         socket.flush().await.map_err(lost)?;

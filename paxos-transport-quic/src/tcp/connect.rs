@@ -212,7 +212,8 @@ async fn open(
     let (mut socket, key): (Socket, _) = match tls {
         None => (stream, None),
         Some(tls) => {
-            let (socket, certificates) = secure(stream, tls.clone()).await.map_err(lost)?;
+            let (socket, certificates) =
+                secure(stream, target.mark(tls.clone())).await.map_err(lost)?;
             (socket, Some(key_of(Some(&certificates))?))
         }
     };

@@ -4,11 +4,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use paxos_core::ids::ReplicaId;
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
 
 use super::reverse::ReverseSockets;
 use crate::close::Close;
 use crate::stream_carrier::{CustomCarrier, Socket};
+use crate::tls::ALPN_FALLBACK;
 
 /// Stands for the other side of a socket that has no IP address.
 pub(crate) const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -17,6 +19,8 @@ pub(crate) const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::U
 pub(crate) enum Target<'a> {
     Tcp(SocketAddr),
     Custom(&'a CustomCarrier, &'a str),
+    /// TCP to an address that the custom carrier did not reach.
+    Fallback(SocketAddr),
     /// TCP in a simulated process.
     Simulated(&'a CustomCarrier, SocketAddr),
     /// A socket that the member has opened to this process.
@@ -27,7 +31,7 @@ impl Target<'_> {
     /// Returns a new socket. The caller limits the time.
     pub(crate) async fn connect(self) -> io::Result<Socket> {
         match self {
-            Self::Tcp(remote) => {
+            Self::Tcp(remote) | Self::Fallback(remote) => {
                 let stream = TcpStream::connect(remote).await?;
                 stream.set_nodelay(true)?;
                 Ok(Box::new(stream))
@@ -39,13 +43,24 @@ impl Target<'_> {
     }
 
     pub(crate) fn remote(self) -> SocketAddr {
-        if let Self::Tcp(remote) | Self::Simulated(_, remote) = self { remote } else { NO_ADDRESS }
+        match self {
+            Self::Tcp(remote) | Self::Fallback(remote) | Self::Simulated(_, remote) => remote,
+            Self::Custom(..) | Self::Reverse(..) => NO_ADDRESS,
+        }
+    }
+
+    /// Marks the handshake of a fallback, so that a node with a custom carrier can refuse it.
+    pub(crate) fn mark(self, mut config: ClientConfig) -> ClientConfig {
+        if matches!(self, Self::Fallback(_)) {
+            config.alpn_protocols.push(ALPN_FALLBACK.to_vec());
+        }
+        config
     }
 
     /// Returns the failure of an attempt that took too long.
     pub(crate) fn timed_out(self) -> Close {
         Close::lost(match self {
-            Self::Tcp(_) | Self::Simulated(..) => {
+            Self::Tcp(_) | Self::Fallback(_) | Self::Simulated(..) => {
                 "no answer: is it running, and is TCP open between here and there?"
             }
             Self::Custom(..) | Self::Reverse(..) => "no answer: is it running?",

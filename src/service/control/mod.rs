@@ -3,6 +3,7 @@
 //! This folder touches the network, names and certificate files. It holds no state of a node, so remote
 //! clients use it too.
 
+mod bridge;
 pub(super) mod calls;
 pub(super) mod certificates;
 pub(super) mod exchange;

@@ -10,6 +10,7 @@ use paxos_transport_quic::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::service::control::bridge::Bridge;
 use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
 use crate::settings::Settings;
@@ -57,11 +58,32 @@ pub(crate) async fn bind(
         tracing::info!(listen, transport = names.join(","), "opening the port for peers");
     }
 
+    // The simulated network has only one protocol.
+    let change = opened.record.transport_change.filter(|_| !paxos_env::is_simulated());
+    let has_carrier = options.custom.is_some();
+    if let Some(both) = change.and_then(|change| change.protocols(&options.carriers, has_carrier)) {
+        let extra = both[1];
+        tracing::info!("also listening on {extra}, for members that have yet to switch transport");
+        let mut options = options.clone();
+        options.carriers = both.to_vec();
+        match bind_when_free(listen, &peers, &opened.key, credentials, &options).await {
+            Ok(bound) => return Ok(bound),
+            Err(error) => tracing::warn!(%error, "cannot also listen on {extra}"),
+        }
+    }
+    bind_when_free(listen, &peers, &opened.key, credentials, &options).await
+}
+
+async fn bind_when_free(
+    listen: &str,
+    peers: &[String],
+    key: &Identity,
+    credentials: &ClusterCredentials,
+    options: &ControlOptions,
+) -> Result<(ControlEndpoint, ControlListener), ServiceError> {
     let deadline = Instant::now() + BIND_TIMEOUT;
     loop {
-        let credentials = credentials.clone();
-        match ControlEndpoint::bind_with(listen, &peers, &opened.key, credentials, options.clone())
-        {
+        match ControlEndpoint::bind_with(listen, peers, key, credentials.clone(), options.clone()) {
             Err(error) if is_in_use(&error) && Instant::now() < deadline => sleep(POLL_PAUSE).await,
             bound => return Ok(bound?),
         }
@@ -73,14 +95,15 @@ fn is_in_use(error: &QuicError) -> bool {
         || matches!(error, QuicError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)
 }
 
-/// Creates the transport between replicas: the program's adapter, or links on the node's port.
-/// Only the latter has a handle.
+/// Creates the transport between replicas: links on the node's port, and the program's adapter if
+/// it has one. The handle is that of the former.
 pub(crate) async fn transport(
     endpoint: &ControlEndpoint,
     settings: &Settings,
     key: &Identity,
     format: &Format,
-) -> Result<(Box<dyn Transport>, Option<QuicHandle>), ServiceError> {
+) -> Result<(Box<dyn Transport>, QuicHandle), ServiceError> {
+    let options = || QuicOptions::new(format, key.clone()).control(endpoint);
     if let Some(open) = &settings.adapters.transport {
         let failed =
             |source| QuicError::Socket { address: "of the transport adapter".to_owned(), source };
@@ -88,10 +111,13 @@ pub(crate) async fn transport(
         // The node itself reports only the later memberships.
         let members: Vec<_> = format.membership.members().cloned().collect();
         transport.set_members(&members);
-        return Ok((transport, None));
+
+        let port = QuicTransport::new(options().dial_on_request())?;
+        let handle = port.handle();
+        return Ok((Box::new(Bridge::new(transport, Box::new(port))), handle));
     }
 
-    let transport = QuicTransport::new(QuicOptions::new(format, key.clone()).control(endpoint))?;
+    let transport = QuicTransport::new(options())?;
     let handle = transport.handle();
-    Ok((Box::new(transport), Some(handle)))
+    Ok((Box::new(transport), handle))
 }

@@ -25,6 +25,7 @@ pub(super) mod opened;
 pub(super) mod state_dir;
 pub(super) mod stopped;
 pub(super) mod storage;
+mod transport_change;
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -42,9 +43,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::backup::state_files::delete;
+use crate::service::directory::transport_change::TransportChange;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Origin, Source, wall_millis};
+use crate::service::protocol::transports::Transports;
 
 pub(crate) const PENDING: &str = "pending";
 pub(crate) const REPLICA: &str = "replica";
@@ -84,6 +87,11 @@ pub(crate) struct Record {
     /// The names of the carriers, or none for the default.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) transport: Vec<String>,
+    /// `None` if release 0.1.5 or an earlier one wrote the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) transports: Option<Box<Transports>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) transport_change: Option<TransportChange>,
     pub(crate) credentials: Option<SavedCredentials>,
     /// Whether [`crate::Opener::host`] created the directory.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

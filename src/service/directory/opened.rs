@@ -7,10 +7,12 @@ use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
 use crate::base::problem::Problem;
 use crate::operations::backup::recover::{kept_clusters, unfinished_log};
+use crate::service::directory::transport_change::TransportChange;
 use crate::service::directory::{Directory, Record, credentials, lineage_store, storage};
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Source};
+use crate::service::protocol::transports::Transports;
 use crate::settings::{Settings, SettingsError};
 
 /// The groups that a program can run.
@@ -71,6 +73,7 @@ pub(crate) fn open_directory(
     let has_run = stored.codec.is_some() && !stored.is_unstarted;
     let may_be_copy = has_run && (location.is_none() || location != stored.location);
 
+    let transport_change = transport_change(settings, &stored).filter(|_| has_run);
     let configured = settings.codec.name();
     if let Some(found) = stored.codec.filter(|found| found != configured) {
         let holder = format!("directory {}", path.display());
@@ -89,6 +92,8 @@ pub(crate) fn open_directory(
         codec: Some(configured.to_owned()),
         listen: Some(listen),
         transport: transport_names(settings, stored.transport),
+        transports: Some(Box::new(Transports::of(settings))),
+        transport_change,
         credentials: Some(saved),
         is_host: support == GroupSupport::CreatedOnly,
         names: names.or(&stored.names),
@@ -196,6 +201,12 @@ fn with_current_origin(record: Record, format: &Format, directory: &Directory) -
         None if record.codec.is_some() && kept_clusters(&directory.log()).is_empty() => record,
         Some(_) | None => record.unstarted(format.cluster, Source::Survivor),
     }
+}
+
+fn transport_change(settings: &Settings, stored: &Record) -> Option<TransportChange> {
+    let before = stored.transports.as_deref();
+    let now = Transports::of(settings);
+    TransportChange::at_start(stored.transport_change, &stored.transport, before, &now)
 }
 
 /// Returns the configured carriers, or else the `stored` ones.

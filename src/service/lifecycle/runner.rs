@@ -31,6 +31,7 @@ use crate::service::lifecycle::catch_up::catch_up;
 use crate::service::lineage::first_start::FirstStart;
 use crate::service::lineage::{conflict, rivals, start_checks};
 use crate::service::membership::plan::Planner;
+use crate::service::membership::transports::TransportCheck;
 use crate::service::membership::{
     address, bootstrap, contact, own_name, rejoin, rotation, secret_check, voters,
 };
@@ -402,9 +403,7 @@ impl Runner {
             format,
         )
         .await?;
-        if let Some(handle) = handle {
-            self.parts.members.transport.get_or_init(|| handle);
-        }
+        self.parts.members.transport.get_or_init(|| handle);
 
         let (running, groups) = launch.start(&self.settings, storage, transport).await?;
         let state = &self.parts.state;
@@ -436,6 +435,8 @@ impl Runner {
             switch.clone(),
             self.settings.clone(),
         ));
+        let members = Arc::clone(&self.parts.members);
+        self.tasks.spawn(TransportCheck::new(members, &self.settings, &self.opened).run());
         if !state.is_host {
             self.tasks.spawn(Arc::clone(groups).keep_main_group_drained());
             let directory = Arc::clone(&self.opened.directory);

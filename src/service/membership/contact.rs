@@ -18,7 +18,7 @@ use crate::service::control::{exchange, peers};
 use crate::service::directory::Directory;
 use crate::service::lineage::conflict::{self, Conflict};
 use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
-use crate::service::membership::{Members, newcomers, plan};
+use crate::service::membership::{Members, newcomers, plan, transports};
 use crate::service::protocol::addresses::{canonical, has_address};
 use crate::service::protocol::description::{Description, Round, Standing, View};
 use crate::service::state::State;
@@ -191,6 +191,7 @@ async fn examine(
         rivals::learn_from_member(&members.disputes, node).await;
         note_location(members, view, node, address);
         newcomers::admit(state, view, their_view);
+        transports::link_on_port(members, view, node);
 
         if state.discovery.known().contest.is_some() {
             return SILENT_INTERVAL;

@@ -18,6 +18,7 @@ mod policy;
 pub(super) mod rejoin;
 pub(super) mod rotation;
 pub(super) mod secret_check;
+pub(super) mod transports;
 pub(super) mod voters;
 
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ pub(crate) struct Members {
     /// Lets the leader add one node at a time.
     admitting: tokio::sync::Mutex<()>,
     pub(crate) screen: OnceLock<JoinScreen>,
-    /// Set when the replica starts, unless the program has a transport of its own.
+    /// The links on the node's port. Set when the replica starts.
     pub(crate) transport: OnceLock<QuicHandle>,
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::service::protocol::addresses::has_address;
 use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::protocol::profile::{Profile, Source};
+use crate::service::protocol::transports::Transports;
 
 /// A node's description of itself.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -111,6 +112,10 @@ impl Description {
     pub(crate) fn source(&self) -> Source {
         let origin = self.profile.as_ref().and_then(|profile| profile.origin);
         origin.map_or(Source::Empty, |origin| origin.source)
+    }
+
+    pub(crate) fn transports(&self) -> Option<&Transports> {
+        self.profile.as_ref()?.transports.as_deref()
     }
 
     pub(crate) fn lineage(&self) -> Option<&Lineage> {

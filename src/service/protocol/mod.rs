@@ -10,5 +10,6 @@ pub(super) mod orders;
 pub(super) mod own_report;
 pub(super) mod presence;
 pub(super) mod profile;
+pub(super) mod transports;
 mod version_vector;
 pub(super) mod waiting;

@@ -8,6 +8,7 @@ use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::transports::Transports;
 use crate::settings::Settings;
 
 /// Milliseconds since the Unix epoch, on one node's clock.
@@ -116,6 +117,8 @@ pub(crate) struct Profile {
     pub(crate) is_unstarted: bool,
     /// The members that it is connected to.
     pub(crate) connected: Vec<ReplicaId>,
+    /// `None` if it runs release 0.1.5 or earlier.
+    pub(crate) transports: Option<Box<Transports>>,
 }
 
 impl Profile {

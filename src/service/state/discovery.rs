@@ -14,6 +14,7 @@ use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::profile::{
     Millis, Names, Origin, Profile, Rival, millis, wall_millis,
 };
+use crate::service::protocol::transports::Transports;
 use crate::settings::Settings;
 
 pub(crate) struct Discovery {
@@ -21,6 +22,7 @@ pub(crate) struct Discovery {
     pub(crate) peers: Vec<String>,
     pub(crate) expected_peers: usize,
     pub(crate) lineage: LineageStore,
+    pub(crate) transports: Transports,
     only_joins: bool,
     started: Instant,
     started_at: Millis,
@@ -65,6 +67,7 @@ impl Discovery {
             peers,
             expected_peers: settings.expected_peers,
             lineage: LineageStore::new(&opened.directory, opened.lineage.clone()),
+            transports: Transports::of(settings),
             only_joins: !settings.founding || settings.observer,
             started: Instant::now(),
             started_at: wall_millis(time::system_now()),
@@ -95,6 +98,7 @@ impl Discovery {
             contested_by: known.contest.as_ref().map(|(rival, _)| rival.clone()),
             is_unstarted,
             connected,
+            transports: Some(Box::new(self.transports.clone())),
         }
     }
 }

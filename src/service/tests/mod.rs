@@ -27,6 +27,7 @@ mod rollouts;
 mod routing;
 mod shortages;
 mod support;
+mod transport_changes;
 mod transports;
 mod upkeep;
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
 use paxos_transport_quic::Carrier::{self, Quic, Tcp, TcpPlain};
-use paxos_transport_quic::StreamCarrier;
+use paxos_transport_quic::{StreamCarrier, SyncStream};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use tokio::io::{BufStream, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, BufStream, DuplexStream};
 use tokio::sync::mpsc;
 
 use super::access::dialer;
@@ -100,12 +100,22 @@ async fn tcp_tells_a_caller_why_its_certificate_is_refused() {
     assert!(refusal.contains("member or client"), "{refusal}");
 }
 
+/// A stream that is not `Sync`.
+pub(super) trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl Pipe for BufStream<DuplexStream> {}
+
+fn pipe(stream: DuplexStream) -> SyncStream<Box<dyn Pipe>> {
+    let stream: Box<dyn Pipe> = Box::new(BufStream::new(stream));
+    SyncStream::new(stream)
+}
+
 /// Small pipes in memory that deliver nothing before a flush.
 #[derive(Clone, Default)]
-struct Pipes(Arc<Mutex<HashMap<String, mpsc::Sender<DuplexStream>>>>);
+pub(super) struct Pipes(Arc<Mutex<HashMap<String, mpsc::Sender<DuplexStream>>>>);
 
 impl StreamCarrier for Pipes {
-    type Stream = BufStream<DuplexStream>;
+    type Stream = SyncStream<Box<dyn Pipe>>;
     type Listener = mpsc::Receiver<DuplexStream>;
 
     fn listen(&self, address: &str) -> io::Result<Self::Listener> {
@@ -116,14 +126,14 @@ impl StreamCarrier for Pipes {
     }
 
     async fn accept(&self, listener: &mut Self::Listener) -> io::Result<Self::Stream> {
-        Ok(BufStream::new(listener.recv().await.unwrap()))
+        Ok(pipe(listener.recv().await.unwrap()))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Self::Stream> {
         let listener = self.0.lock().unwrap().get(address).cloned();
         let (near, far) = tokio::io::duplex(4096);
         listener.ok_or(io::ErrorKind::NotFound)?.send(far).await.map_err(io::Error::other)?;
-        Ok(BufStream::new(near))
+        Ok(pipe(near))
     }
 }
 

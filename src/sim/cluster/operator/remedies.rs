@@ -117,6 +117,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "state_not_recorded"
         | "state_not_compared"
         | "link_refused"
+        | "transport_mismatch"
         | "overloaded"
         | "migrating"
         | "migration_waiting"

@@ -16,7 +16,8 @@
 //!
 //! # A complete run loop
 //!
-//! A single-voter cluster on a storage that never blocks:
+//! docs/core.md lists the duties of a host, and `examples/core_host` is one with a disk, a network
+//! and snapshots. This is a single-voter cluster on a storage that never blocks:
 //!
 //! ```
 //! use paxos_core::ids::{ClusterId, GroupId, LogClock, ReplicaId, RequestNumber, Slot, Time};

@@ -14,6 +14,7 @@ use reqwest::header::HeaderMap;
 
 use super::errors::describe;
 use super::http::Http;
+use super::role::RoleConnector;
 use super::trust::Trust;
 use crate::operations::backup_store::BackupOptions;
 use crate::operations::backup_store::credentials::AccessKey;
@@ -112,11 +113,8 @@ impl ClientCache {
         let builder = if let Some(key) = &self.key {
             with_key(builder, key).map_err(|why| io::Error::new(ErrorKind::InvalidInput, why))?
         } else {
-            // The role's provider has a client of its own, which panics without a default for
-            // cryptography. This fails if the application has chosen one.
-            #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
-            let _installed = rustls::crypto::ring::default_provider().install_default();
-            let with_role = builder.clone().build().map_err(describe)?;
+            let with_role = builder.clone().with_http_connector(RoleConnector);
+            let with_role = with_role.build().map_err(describe)?;
             builder.with_credentials(Arc::clone(with_role.credentials()))
         };
 
@@ -172,7 +170,35 @@ fn with_encryption(
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn role_gets_its_key_without_a_process_wide_provider() {
+        const KEY: &str = r#"{"AccessKeyId": "id", "SecretAccessKey": "secret", "Token": "token",
+            "Expiration": "2100-01-01T00:00:00Z"}"#;
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for body in ["session", "role", KEY] {
+                let (mut stream, _) = listener.accept().unwrap();
+                let mut head = BufReader::new(&stream).lines();
+                assert!(head.any(|line| line.unwrap().is_empty()));
+                write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").unwrap();
+            }
+        });
+
+        // The environment is left out, because it may name a real service.
+        let builder = AmazonS3Builder::new().with_bucket_name("shop").with_metadata_endpoint(url);
+        let cache =
+            ClientCache { builder, key: None, is_https: false, ca_file: None, client: None };
+        let key = cache.build().unwrap().s3.credentials().get_credential().await.unwrap();
+
+        assert_eq!(key.key_id, "id");
+        assert!(rustls::crypto::CryptoProvider::get_default().is_none());
+    }
 
     #[test]
     fn endpoint_names_the_bucket_once_and_wins_over_the_environment() {

@@ -17,6 +17,7 @@ use reqwest::header::CONTENT_RANGE;
 use super::errors::{Cause, describe};
 use super::trust::Trust;
 
+pub(super) const USER_AGENT: &str = concat!("multi-paxos/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a listing's page or of an error's reply.
 const TEXT_BYTES_MAX: usize = 16 << 20;
@@ -34,7 +35,7 @@ impl Http {
         // Another crate may enable decompression, which would change the sizes of objects.
         let builder = reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate();
         let builder = builder
-            .user_agent(concat!("multi-paxos/", env!("CARGO_PKG_VERSION")))
+            .user_agent(USER_AGENT)
             .connect_timeout(CONNECT_TIMEOUT)
             .http1_only()
             .https_only(trust.is_some())

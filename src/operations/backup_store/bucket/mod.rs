@@ -4,6 +4,7 @@ mod client;
 mod errors;
 mod http;
 mod list;
+mod role;
 mod trust;
 
 use core::ops::Range;

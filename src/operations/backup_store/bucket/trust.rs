@@ -48,13 +48,19 @@ impl Trust {
         }
     }
 
+    /// Also trusts the certificates in `pem`.
+    pub(super) fn with_pem(mut self, pem: &str) -> Self {
+        self.certificates
+            .extend(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+        Self::new(self.certificates)
+    }
+
     fn new(certificates: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
 
-        let chosen = CryptoProvider::get_default().cloned();
         #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
-        let provider = chosen.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
+        let provider = Arc::new(crypto::ring::default_provider());
         Self { certificates, roots, provider }
     }
 

@@ -73,6 +73,15 @@ impl<A> Read<A> {
             Source::Remote(query) => Answer::new(queries.answer(state, &query.0)),
         }
     }
+
+    /// Makes this read enter `span`, on whichever thread answers it.
+    #[cfg(feature = "tables")]
+    pub(crate) fn in_span(self, span: tracing::Span, queries: QueryHandler<A>) -> Self
+    where
+        A: 'static,
+    {
+        Self(Source::Local(Arc::new(move |state| span.in_scope(|| self.answer(state, &queries)))))
+    }
 }
 
 impl<A> Clone for Read<A> {

@@ -22,7 +22,9 @@ use super::upkeep::{Upkeep, Urgency};
 use super::{Answer, App, Context, QueryHandler, Read, Reply, due_clock, image};
 use crate::base::audit::{Pauses, StateAccess, Subject};
 use crate::runtime::worker::thread::on_thread;
-use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
+use crate::types::machine::{
+    Batch, CommandSpans, SnapshotError, SnapshotStream, StateDigest, StateMachine,
+};
 
 /// The size of a snapshot stream's chunks, which the node writes at a limited rate.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -134,7 +136,10 @@ impl<A: App> StateMachine for Replicated<A> {
         let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         self.slot.store(batch.slot.number(), Ordering::Relaxed);
-        batch.commands.into_iter().map(|command| Reply::new(state.apply(&cx, command))).collect()
+        let spans = CommandSpans::current();
+        let run =
+            |(index, command)| Reply::new(spans.in_scope(index, || state.apply(&cx, command)));
+        batch.commands.into_iter().enumerate().map(run).collect()
     }
 
     async fn query(&self, read: Read<A>) -> Answer {

@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod delay;
+pub(crate) mod home;
 pub(crate) mod links;
 pub(crate) mod migration_step;
 pub(crate) mod priority;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::base::audit::{SharedAudit, Standing};
 use crate::base::clock::Clock;
+use crate::base::home::HomeRuntime;
 use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat::Checker;
 use crate::runtime::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
@@ -98,6 +99,7 @@ pub(crate) struct Shared {
     /// The interval between state digests, in slots.
     pub(crate) digest_slots: u64,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) home: HomeRuntime,
     pub(crate) meters: Arc<Meters>,
     /// The acknowledged request numbers of this incarnation's session.
     pub(crate) numbering: Arc<Numbering>,
@@ -187,6 +189,7 @@ impl Shared {
             changed: Source::new(&driver),
             driver,
             clock,
+            home: HomeRuntime::current(),
             meters,
             numbering: Numbering::new(),
             unapplied: Unapplied::new(applied),

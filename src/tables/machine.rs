@@ -41,7 +41,8 @@ use crate::types::error::{Rejection, catching};
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::migrations::Migrations;
 use crate::types::machine::{
-    AnswerQueries, Batch, MigrationStatus, SnapshotError, SnapshotStream, StateDigest, StateMachine,
+    AnswerQueries, Batch, CommandSpans, MigrationStatus, SnapshotError, SnapshotStream,
+    StateDigest, StateMachine,
 };
 
 pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
@@ -169,10 +170,13 @@ impl<A: TableApp> StateMachine for Tables<A> {
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
         let collision = self.pacing.as_ref().and_then(Pacing::collision);
+        let spans = CommandSpans::current();
         let apply = move |tx: &mut Transaction, cx: &Context| {
             tx.collision.clone_from(&collision);
-            let run = |command| Reply::of(tx.run_command(|tx| A::apply(tx, cx, command)));
-            commands.drain(..).map(run).collect()
+            let run = |(index, command)| {
+                Reply::of(tx.run_command(|tx| spans.in_scope(index, || A::apply(tx, cx, command))))
+            };
+            commands.drain(..).enumerate().map(run).collect()
         };
         self.apply_slot(slot, clock, apply).await
     }
@@ -239,6 +243,10 @@ impl<A: TableApp> StateMachine for Tables<A> {
         Some(Box::new(|reads, mut callers| {
             async move { batch.answer(reads, &mut *callers).await }.boxed()
         }))
+    }
+
+    fn query_in_span(&self, read: Read<View>, span: tracing::Span) -> Read<View> {
+        read.in_span(span, self.queries.clone())
     }
 
     fn state_access(&self) -> Option<StateAccess> {

@@ -9,6 +9,7 @@ use paxos_core::port::{Storage, Transport};
 
 use crate::base::audit::Budget;
 use crate::base::clock::{Clock, CoarseClock};
+use crate::base::home::HomeRuntime;
 use crate::low_level::host::handle::Resources;
 use crate::low_level::host::scheduler::Scheduler;
 use crate::low_level::host::store::Store;
@@ -142,6 +143,7 @@ impl HostBuilder {
             switch,
             scheduler,
             clock,
+            home: HomeRuntime::current(),
             precise_clock: Arc::new(coarse_clock.precise()),
             meters,
             config,

@@ -149,7 +149,8 @@ impl<M: StateMachine> GroupBuilder<M> {
         } else {
             tracing::error_span!(parent: None, "group", id = self.group.number())
         };
-        Box::pin(self.start_in_span(machine).instrument(span)).await
+        let home = self.host.resources().home.clone();
+        home.start(self.start_in_span(machine).instrument(span)).await
     }
 
     async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {

@@ -11,10 +11,10 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::{Format, TransportCounters};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::sleep;
 
 use crate::base::audit::Budget;
 use crate::base::clock::Clock;
+use crate::base::home::HomeRuntime;
 use crate::base::priority::prioritized;
 use crate::low_level::host::isolate::SLOW_THREADS_MAX;
 use crate::low_level::host::scheduler::Scheduler;
@@ -41,6 +41,7 @@ pub(crate) struct Resources {
     pub(crate) store: Store,
     pub(crate) switch: Switch,
     pub(super) scheduler: Scheduler,
+    pub(crate) home: HomeRuntime,
     pub(crate) clock: Arc<dyn Clock>,
     /// The same time with precise alarms, for the main group.
     pub(super) precise_clock: Arc<dyn Clock>,
@@ -218,7 +219,7 @@ impl Host {
     ///
     /// The group may be created even if the future is dropped.
     pub async fn create(&self, group: GroupId, membership: Membership) -> Result<(), HostError> {
-        let Resources { store, switch, config, .. } = self.resources();
+        let Resources { store, switch, config, home, .. } = self.resources();
         let replica = replica_in(&membership, self.id());
 
         // A thread that is stuck in a retired replica's work must not act on its successor.
@@ -227,9 +228,10 @@ impl Host {
             && (switch.is_connected(group) || store.has_snapshot_work(group))
             && !switch.is_closed()
         {
-            sleep(config.heartbeat_interval).await;
+            home.sleep(config.heartbeat_interval).await;
         }
-        store.create(Format { cluster: self.cluster(), group, replica, membership }).await
+        home.call(store.create(Format { cluster: self.cluster(), group, replica, membership }))
+            .await
     }
 
     /// Returns the id of the replica that the storage holds of a group.
@@ -265,7 +267,7 @@ impl Host {
             close(&shared, Closing::AtOnce).await;
         }
 
-        self.resources().store.retire(group).await?;
+        self.resources().home.call(self.resources().store.retire(group)).await?;
         let mut retired = self.0.retired.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, shared)) = self.0.started().remove(&group) {
             retired.add_group(&shared);
@@ -276,6 +278,7 @@ impl Host {
     /// Sets the hosts to keep links with, including this one. Needed only if group 0 does not list
     /// them: a change of that group's members replaces this list.
     pub fn set_hosts(&self, hosts: &[Member]) {
+        let _entered = self.resources().home.enter();
         self.resources().switch.set_hosts(hosts);
     }
 
@@ -305,7 +308,7 @@ impl Host {
     ///
     /// If the future is dropped, the groups still move, each within a few election timeouts.
     pub async fn drain(&self) -> Vec<GroupId> {
-        let Resources { switch, config, options, .. } = self.resources();
+        let Resources { switch, config, options, home, .. } = self.resources();
         switch.set_draining(true);
 
         let mut retries = 0;
@@ -320,7 +323,7 @@ impl Host {
                 return led.into_iter().map(|(identity, _)| identity.group).collect();
             }
 
-            sleep(config.heartbeat_interval * retries * 2).await;
+            home.sleep(config.heartbeat_interval * retries * 2).await;
 
             // A failed transfer is tried again in the next round.
             let transfer = |(_, shared): (_, Arc<Shared>)| async move {

@@ -29,6 +29,7 @@ use crate::types::codec::{CommandCodec, short_lived};
 use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::types::machine::StateMachine;
 use crate::types::machine::catalog;
+use crate::types::machine::spans::caller_span;
 use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 
 /// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
@@ -365,7 +366,7 @@ impl<M: StateMachine> Client<M> {
         let level = target_level(level, self.shared.raisable_level(), peers)?;
         if let Some(migrations) = self.shared.migrations() {
             self.barrier().await.map_err(RaiseError::Client)?;
-            check_migrations(migrations, level.machine).await?;
+            self.shared.home.call(check_migrations(migrations, level.machine)).await?;
         }
         let result = self.execute_control(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;
@@ -496,7 +497,7 @@ impl<M: StateMachine> Client<M> {
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let waiter = Waiter::Query(Box::new(Query { query, reply_tx }));
+        let waiter = Waiter::Query(Box::new(Query { query, reply_tx, span: caller_span() }));
         self.enqueue(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))

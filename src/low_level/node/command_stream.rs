@@ -113,7 +113,7 @@ async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
         if shared.stopped.borrow().is_some() {
             return Err(StreamEnd::Stopped);
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        shared.home.sleep(POLL_PAUSE).await;
     }
     shared.unapplied.positions(slot).map(drop)
 }

@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
+use crate::base::home::HomeRuntime;
 use crate::base::problem::Problems;
 use crate::low_level::node::Node;
 use crate::operations::admin::connection::{AdminConn, Input, Page};
@@ -149,7 +150,7 @@ impl Probes {
     /// A connection carries one request of up to 64 KiB, and lasts at most 10 seconds. With 16 open,
     /// a new one displaces the oldest.
     pub async fn serve(self, listener: TcpListener) -> Infallible {
-        self.accept(listener, None).await
+        HomeRuntime::default().call(self.accept(listener, None)).await
     }
 
     /// Like [`Probes::serve`], but first offers the path of each request to `pages`, which must not
@@ -163,7 +164,7 @@ impl Probes {
         listener: TcpListener,
         pages: impl Fn(&str) -> Option<ProbeResponse> + Send + Sync + 'static,
     ) -> Infallible {
-        self.accept(listener, Some(Arc::new(pages))).await
+        HomeRuntime::default().call(self.accept(listener, Some(Arc::new(pages)))).await
     }
 
     async fn accept(self, listener: TcpListener, pages: Option<Arc<Pages>>) -> Infallible {

@@ -90,7 +90,8 @@ impl<M: StateMachine> Node<M> {
     ///
     /// Dropping the future leaves no endpoint and no file.
     pub async fn serve_admin(&self, options: AdminOptions) -> Result<AdminServing, AdminError> {
-        AdminServing::open(options, Arc::new(Handler::new(self, None))).await
+        let opening = AdminServing::open(options, Arc::new(Handler::new(self, None)));
+        self.shared().home.call(opening).await
     }
 }
 

@@ -43,7 +43,8 @@ impl<M: StateMachine> Node<M> {
         let file = file.as_ref().to_owned();
         let path = file.clone();
         // Spawned, so that the export continues if the caller drops the future.
-        let exporting = tokio::spawn(async move { export(&shared, identity, file).await });
+        let work = async move { export(&shared, identity, file).await };
+        let exporting = self.shared().home.create(|| tokio::spawn(work));
         exporting.await.unwrap_or_else(|error| {
             Err(failed("cannot write", &path)(std::io::Error::other(error)))
         })

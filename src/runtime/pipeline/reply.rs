@@ -18,9 +18,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use paxos_core::ids::Slot;
 use tokio::sync::oneshot;
 use tokio::task::coop;
+use tracing::Span;
 
 use crate::runtime::pipeline::run::Retry;
 use crate::types::error::{ClientError, Uncertainty};
+use crate::types::machine::spans::caller_span;
 use crate::types::request::Applied;
 
 /// The reply channel of a request that is never retried.
@@ -55,6 +57,14 @@ pub(crate) enum Waiter {
 }
 
 impl Waiter {
+    /// Returns the span in which a command was sent.
+    pub(crate) fn command_span(&self) -> Option<&Span> {
+        match self {
+            Self::Command(reply_tx) | Self::Group(reply_tx) => reply_tx.0.as_ref()?.span(),
+            Self::Session(_) | Self::Query(_) => None,
+        }
+    }
+
     /// Reports an error, and whether the request can be retried.
     pub(crate) fn fail(self, error: ClientError, retry: Option<Retry>) {
         match self {
@@ -81,6 +91,7 @@ impl Waiter {
 pub(crate) struct Query<Q, A> {
     pub(crate) query: Q,
     pub(crate) reply_tx: AnswerSender<A>,
+    pub(crate) span: Option<Box<Span>>,
 }
 
 impl<Q: 'static, A: 'static> Query<Q, A> {
@@ -115,12 +126,16 @@ impl fmt::Debug for dyn AnyQuery {
 
 /// Creates the channel for one attempt of a command whose reply is a `T`.
 pub(crate) fn channel<T: Send + 'static>() -> (ReplySender, ReplyReceiver<T>) {
-    let channel = Arc::new(Channel(Mutex::new(State { outcome: None, waker: None })));
+    let state = Mutex::new(State { outcome: None, waker: None });
+    let channel = Arc::new(Channel { state, span: caller_span() });
     let receiver = ReplyReceiver(Arc::clone(&channel));
     (ReplySender(Some(channel)), receiver)
 }
 
-struct Channel<T>(Mutex<State<T>>);
+struct Channel<T> {
+    state: Mutex<State<T>>,
+    span: Option<Box<Span>>,
+}
 
 struct State<T> {
     outcome: Option<Outcome<T>>,
@@ -129,7 +144,7 @@ struct State<T> {
 
 impl<T> Channel<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn complete(&self, outcome: Outcome<T>) {
@@ -147,11 +162,17 @@ impl<T> Channel<T> {
 /// A [`Channel`] of any type.
 trait AnyChannel: Any + Send + Sync {
     fn fail(&self, failed: Failed);
+
+    fn span(&self) -> Option<&Span>;
 }
 
 impl<T: Send + 'static> AnyChannel for Channel<T> {
     fn fail(&self, failed: Failed) {
         self.complete(Err(failed));
+    }
+
+    fn span(&self) -> Option<&Span> {
+        self.span.as_deref()
     }
 }
 

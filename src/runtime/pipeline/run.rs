@@ -16,6 +16,7 @@ use crate::runtime::pipeline::session::{Numbering, Ticket};
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::ClientError;
+use tracing::Span;
 
 /// The most commands in a run. Their replies are cached as one, so they are also evicted as one.
 pub(crate) const RUN_COMMANDS_MAX: usize = 64;
@@ -62,6 +63,14 @@ pub(crate) enum Callers {
 }
 
 impl Callers {
+    /// Returns the span of the caller who sent the command at `index` in this request.
+    pub(crate) fn span(&self, index: usize) -> Option<&Span> {
+        match self {
+            Self::One(waiting) => waiting.waiter.command_span(),
+            Self::Run(_, members) => members.get(index)?.as_ref()?.waiter.command_span(),
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiting> {
         let (one, members) = match self {
             Self::One(waiting) => (Some(waiting), &[][..]),

@@ -170,6 +170,14 @@ impl Waiters {
         Some(callers)
     }
 
+    /// Returns the callers that still wait for a request.
+    pub(crate) fn callers(&self, number: u64) -> Option<&Callers> {
+        let current = self.current.as_ref().map(|(first, chunk)| (first, chunk));
+        current.into_iter().chain(self.chunks.range(..=number).next_back()).find_map(
+            |(first, chunk)| chunk.waiting.get(number.checked_sub(*first)? as usize)?.as_ref(),
+        )
+    }
+
     /// Finishes an applied slot. Requests proposed in it that still wait were superseded.
     pub(crate) fn settle(&mut self, slot: Slot) {
         self.settled = slot;

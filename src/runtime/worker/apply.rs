@@ -53,6 +53,7 @@ use crate::runtime::wire::replay::{self, Stack};
 use crate::runtime::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
 use crate::types::codec::CommandCodec;
 use crate::types::error::{StopReason, panic_message};
+use crate::types::machine::spans::{is_tracing, with_spans};
 use crate::types::machine::{Batch, StateMachine};
 
 /// In a backlog, the state is asked for its timer after every so many slots.
@@ -376,10 +377,16 @@ impl<M: StateMachine> Applier<M> {
             let meters = &self.inbox.shared.meters;
             meters.commands_applied.add(count as u64);
             let clock = batch.clock();
+            let spans = if is_tracing() { self.command_spans(batch, &groups, count) } else { None };
             let batch = Batch { slot, clock, commands };
+            let applying = self.machine.apply(batch);
+            let applying = match spans {
+                Some(spans) => with_spans(spans, applying),
+                None => applying,
+            };
             replies = self
                 .inbox
-                .drive(stack.run(self.machine.apply(batch)))
+                .drive(stack.run(applying))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
             self.note_state_change(slot);

@@ -394,12 +394,14 @@ impl Groups {
         } else if stored_id.is_some_and(|id| catalog.is_obsolete(group, own, id)) {
             stored.remove(&group);
             retiring.insert(group);
+            let _entered = self.host.resources().home.enter();
             tasks.spawn(Arc::clone(self).retire(group));
         } else if let Some(id) = listed_id.filter(|_| stored_id <= listed_id) {
             // A stored replica with a higher id waits until this copy of the catalog lists it.
             let replica = Replica::new(id, StateDir::of(&self.settings, &self.host, group, id));
             replicas.insert(group, Arc::clone(&replica));
             stored.remove(&group);
+            let _entered = self.host.resources().home.enter();
             tasks.spawn(Arc::clone(self).run_replica(group, replica, stored_id.is_some()));
         }
     }

@@ -1,6 +1,7 @@
 //! The methods of [`HostService`] that create, find and move groups.
 
 use core::any::{Any, type_name};
+use core::pin::pin;
 use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, ReplicaId};
@@ -34,7 +35,7 @@ impl HostService {
     ///
     /// The group may be created even if the future is dropped.
     pub async fn create(&self, group: GroupId, kind: &str) -> Result<(), GroupError> {
-        self.groups().await?.create(group, kind).await
+        self.home().call(self.groups().await?.create(group, kind)).await
     }
 
     /// Retires a group for good: every host deletes its replica, and the id can never be used
@@ -51,7 +52,7 @@ impl HostService {
     ///
     /// The group may be retired even if the future is dropped.
     pub async fn retire(&self, group: GroupId) -> Result<(), GroupError> {
-        self.groups().await?.execute(Command::Retire(group)).await
+        self.home().call(self.groups().await?.execute(Command::Retire(group))).await
     }
 
     /// Starts to move one of a group's replicas to another host. The old one votes until the new one
@@ -72,7 +73,8 @@ impl HostService {
         from: ReplicaId,
         to: ReplicaId,
     ) -> Result<(), GroupError> {
-        self.groups().await?.execute(Command::Move { group, from: Some(from), to: Some(to) }).await
+        let command = Command::Move { group, from: Some(from), to: Some(to) };
+        self.home().call(self.groups().await?.execute(command)).await
     }
 
     /// Starts to move a few replicas from the most to the least loaded hosts, and returns how many.
@@ -90,7 +92,7 @@ impl HostService {
     ///
     /// Moves may start even if the future is dropped.
     pub async fn rebalance(&self) -> Result<usize, GroupError> {
-        self.groups().await?.rebalance().await
+        self.home().call(self.groups().await?.rebalance()).await
     }
 
     /// Returns a handle of any group of the cluster, whether or not this host has a replica. Group 0
@@ -102,7 +104,7 @@ impl HostService {
     pub async fn group<T: GroupType>(&self, group: GroupId) -> Result<Group<T>, GroupError> {
         let group = self.current_id(group);
         let routing = &self.parts.routing;
-        match routing.hosted_group(self.groups().await?, group).await? {
+        match self.home().call(routing.hosted_group(self.groups().await?, group)).await? {
             Some(handle) => Ok(handle),
             None => Ok(Group::pinned(routing, self.node(group).await?)),
         }
@@ -131,7 +133,8 @@ impl HostService {
     pub async fn node<M: StateMachine>(&self, group: GroupId) -> Result<Arc<Node<M>>, GroupError> {
         let groups = self.groups().await?;
         let group = self.current_id(group);
-        let node: Arc<dyn Any + Send + Sync> = groups.node(group).await?;
+        let finding = pin!(groups.node(group));
+        let node: Arc<dyn Any + Send + Sync> = self.home().call_pinned(finding).await?;
         node.downcast().map_err(|_| {
             let kind = self.placement(group).map(|found| found.kind).unwrap_or_default();
             let wanted = type_name::<M>();
@@ -222,7 +225,8 @@ impl HostService {
     /// Waits until this host is a member, for at most the request timeout.
     pub(crate) async fn groups(&self) -> Result<&Arc<Groups>, GroupError> {
         if self.parts.state.groups.get().is_none() {
-            drop(timeout(self.parts.state.request_timeout(), self.parts.state.started()).await);
+            let state = &self.parts.state;
+            drop(state.home.create(|| timeout(state.request_timeout(), state.started())).await);
         }
         self.parts
             .state

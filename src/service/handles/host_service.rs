@@ -1,6 +1,7 @@
 //! The [`HostService`] handle: the host itself, and the other hosts.
 
 use core::fmt;
+use core::pin::pin;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -8,8 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, Membership};
-use tokio::time::sleep;
 
+use crate::base::home::HomeRuntime;
 use crate::base::problem::Problems;
 use crate::low_level::host::Host;
 use crate::operations::admin::{DecommissionStep, Probes};
@@ -71,7 +72,7 @@ impl HostService {
     /// Waits until [`HostService::is_restored`], even if the host stops. Cancel safe.
     pub async fn restored(&self) {
         while !self.is_restored() {
-            sleep(POLL_PAUSE).await;
+            self.home().sleep(POLL_PAUSE).await;
         }
     }
 
@@ -156,7 +157,9 @@ impl HostService {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let switch = &self.host().ok_or(CallError::Unreachable(host))?.resources().switch;
-        calls::call(switch, self.host_of(host), calls::APPLICATION, request, timeout).await
+        let call =
+            pin!(calls::call(switch, self.host_of(host), calls::APPLICATION, request, timeout));
+        self.home().call_pinned(call).await
     }
 
     /// Sets the load report that [gossip](HostService::gossip) carries to the other hosts. One above
@@ -201,7 +204,8 @@ impl HostService {
     /// Refused if a group would lose its quorum. The error says whether the host may have been
     /// removed.
     pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
-        forward::reconfigure(&self.parts.state, Change::Remove(host)).await.map(drop)
+        let removing = forward::reconfigure(&self.parts.state, Change::Remove(host));
+        self.home().call(removing).await.map(drop)
     }
 
     /// Moves all replicas off these hosts, removes them from the cluster, and waits for that. Unlike
@@ -219,7 +223,8 @@ impl HostService {
     /// The cluster goes on if the future is dropped.
     pub async fn decommission(&self, hosts: &[ReplicaId]) -> Result<(), OperationError> {
         let mut step = DecommissionStep::Start;
-        while !decommission::run(&self.parts.state, hosts, step).await?.remaining.is_empty() {
+        let state = &self.parts.state;
+        while !state.home.call(decommission::run(state, hosts, step)).await?.remaining.is_empty() {
             step = DecommissionStep::Wait;
         }
         Ok(())
@@ -257,5 +262,9 @@ impl HostService {
     /// is removed from the cluster, but not if one of the application's groups stops. Cancel safe.
     pub async fn stopped(&self) -> ServiceError {
         self.parts.state.stopped().await
+    }
+
+    pub(super) fn home(&self) -> &HomeRuntime {
+        &self.parts.state.home
     }
 }

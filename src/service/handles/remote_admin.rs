@@ -6,6 +6,7 @@ use std::io;
 use paxos_transport_quic::{ControlEndpoint, Identity};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
+use crate::base::home::HomeRuntime;
 use crate::operations::admin::{Answer, Request};
 use crate::service::blocking::blocking;
 use crate::service::control::stream::LinkStream;
@@ -23,10 +24,11 @@ use crate::settings::Settings;
 pub struct RemoteAdmin {
     endpoint: ControlEndpoint,
     settings: Settings,
+    home: HomeRuntime,
 }
 
 /// The answers to one request. A watch and a backup have several.
-pub struct RemoteAnswers(BufReader<LinkStream>);
+pub struct RemoteAnswers(BufReader<LinkStream>, HomeRuntime);
 
 impl RemoteAdmin {
     /// Loads the credentials of `settings`. It uses no directory, and contacts no node yet.
@@ -42,7 +44,7 @@ impl RemoteAdmin {
         let (credentials, _) = blocking(move || credentials::resolve(&given, None, &key)).await?;
 
         let endpoint = ControlEndpoint::dialer_with(credentials, network::options(&settings))?;
-        Ok(Self { endpoint, settings })
+        Ok(Self { endpoint, settings, home: HomeRuntime::current() })
     }
 
     /// Sends a request to the node at `address`, which is `HOST:PORT`.
@@ -53,6 +55,14 @@ impl RemoteAdmin {
     /// [`OperationError::Refused`] if it has other credentials or names than the settings, does not
     /// allow the request, or runs release 0.1.4 or earlier.
     pub async fn send(
+        &self,
+        address: &str,
+        request: &Request,
+    ) -> Result<RemoteAnswers, OperationError> {
+        self.home.call(self.exchange(address, request)).await
+    }
+
+    async fn exchange(
         &self,
         address: &str,
         request: &Request,
@@ -72,7 +82,9 @@ impl RemoteAdmin {
         let request = message::Request::Admin(request.to_line());
         let limit = self.settings.node.request_timeout;
         match exchange::call(&self.endpoint, address, &request, limit).await {
-            Ok((Response::Accepted, link)) => Ok(RemoteAnswers(BufReader::new(LinkStream(link)))),
+            Ok((Response::Accepted, link)) => {
+                Ok(RemoteAnswers(BufReader::new(LinkStream(link)), self.home.clone()))
+            }
             Err(error) if is_unknown_request(&error) => Err(OperationError::Refused(
                 "it runs release 0.1.4 or earlier, which paxosctl reaches only from its own machine"
                     .to_owned(),
@@ -90,7 +102,7 @@ impl RemoteAnswers {
     /// Fails if the connection breaks, or the answer cannot be read. The request may still take effect.
     pub async fn next(&mut self) -> io::Result<Option<Answer>> {
         let mut line = Vec::new();
-        if self.0.read_until(b'\n', &mut line).await? == 0 {
+        if self.1.call(self.0.read_until(b'\n', &mut line)).await? == 0 {
             return Ok(None);
         }
         Answer::from_line(&line).map(Some).map_err(io::Error::other)

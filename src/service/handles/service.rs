@@ -98,7 +98,8 @@ impl<M: StateMachine> Service<M> {
             return Ok(&running.handles().client);
         }
 
-        match timeout(self.parts.state.request_timeout(), self.parts.state.started()).await {
+        let state = &self.parts.state;
+        match state.home.create(|| timeout(state.request_timeout(), state.started())).await {
             Ok(Ok(running)) => Ok(&running.handles().client),
             Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),
             Err(_) => Err(ClientError::Rejected(Rejection::NoLeader)),
@@ -204,7 +205,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// The error says whether the change may have been made.
     pub async fn reconfigure(&self, change: Change) -> Result<Changed, OperationError> {
-        forward::reconfigure(&self.parts.state, change).await
+        self.parts.state.home.call(forward::reconfigure(&self.parts.state, change)).await
     }
 
     /// Sets a check for nodes that ask to join at an address that no member has. Without one, any
@@ -231,7 +232,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Fails if there is no leader, or the target is not a connected voter that has caught up.
     pub async fn transfer(&self, to: Option<ReplicaId>) -> Result<Ballot, OperationError> {
-        forward::transfer(&self.parts.state, to).await
+        self.parts.state.home.call(forward::transfer(&self.parts.state, to)).await
     }
 
     /// Stops the node gracefully, as [`Node::shutdown`] does: a leader first transfers leadership.

@@ -84,6 +84,7 @@ pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
 type Task = Box<dyn FnMut(Leading) -> BoxFuture<'static, ()> + Send>;
 
 fn spawn_boxed(tasks: Arc<LeaderTasks>, group: GroupId, task: Task) -> LeaderTask {
+    let home = tasks.state.home.clone();
     let run = async move {
         let state = &tasks.state;
         let Some(groups) = state.started().await.ok().and_then(|_| state.groups.get()) else {
@@ -96,6 +97,7 @@ fn spawn_boxed(tasks: Arc<LeaderTasks>, group: GroupId, task: Task) -> LeaderTas
             () = follow_replicas(&tasks, groups, group, task) => {}
         }
     };
+    let _entered = home.enter();
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn serve_clients(routing: &Arc<Routing>) {
         return;
     }
 
+    let _entered = routing.state.home.enter();
     let routing = Arc::clone(routing);
     tokio::spawn(async move {
         let state = &routing.state;

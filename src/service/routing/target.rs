@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::Routing;
 use super::lookup::running_node;
+use crate::base::home::HomeRuntime;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::{Client, ReplyTo};
 use crate::low_level::remote::client::RemoteClient;
@@ -73,6 +74,15 @@ impl<M: StateMachine> Replica<M> {
 }
 
 impl<M: StateMachine> Target<M> {
+    pub(super) fn home(&self) -> &HomeRuntime {
+        match self {
+            Self::Pinned(Pinned { routing, .. }) | Self::Hosted(Hosted { routing, .. }) => {
+                &routing.state.home
+            }
+            Self::Remote(remote) => &remote.channel.home,
+        }
+    }
+
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         match self {
             Self::Pinned(pinned) => {
@@ -220,7 +230,8 @@ impl<M: StateMachine> Pinned<M> {
         }
 
         let limit = self.timeout.unwrap_or(self.routing.state.request_timeout());
-        let waited = Box::pin(timeout(limit, self.routing.state.started())).await;
+        let state = &self.routing.state;
+        let waited = Box::pin(state.home.create(|| timeout(limit, state.started()))).await;
         let rejection = if waited.is_ok() { Rejection::Stopped } else { Rejection::NoLeader };
         self.replica().ok_or(ClientError::Rejected(rejection))
     }
@@ -272,8 +283,8 @@ impl<M: StateMachine> Hosted<M> {
             return Ok(replica);
         }
 
-        let rejection =
-            Box::pin(wait_for_start(&self.routing.state, self.group, self.timeout)).await;
+        let state = &self.routing.state;
+        let rejection = state.home.call(wait_for_start(state, self.group, self.timeout)).await;
         self.replica().ok_or(rejection)
     }
 }

@@ -70,8 +70,9 @@ impl LogId {
                 return Err(ClientError::Rejected(Rejection::Unreachable));
             }
             Some(floor) if floor.recoveries == self.recoveries || floor == Version::default() => {
+                let catch_up = || timeout(CATCH_UP_TIMEOUT, self.reach(shared, floor));
                 let is_reached = shared.applied() >= floor.slot
-                    || timeout(CATCH_UP_TIMEOUT, self.reach(shared, floor)).await == Ok(true);
+                    || shared.home.create(catch_up).await == Ok(true);
                 is_reached.then_some(floor.slot)
             }
             Some(_) | None => None,

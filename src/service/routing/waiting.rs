@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::target::Target;
 use super::{AppType, Group, Machine};
 use crate::app::{Answer, Query, Read};
+use crate::base::home::HomeRuntime;
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::wire::Version;
 use crate::types::error::{ClientError, Rejection};
@@ -52,6 +53,15 @@ impl<T> fmt::Debug for Changes<T> {
 impl<T: Send + 'static> Changes<T> {
     fn new(values: impl Stream<Item = Result<T, ClientError>> + Send + 'static) -> Self {
         Self { values: values.boxed(), error: None }
+    }
+
+    /// Wraps a stream that uses timers.
+    fn with_timers(
+        home: HomeRuntime,
+        values: impl Stream<Item = Result<T, ClientError>> + Send + 'static,
+    ) -> Self {
+        let mut values = values.boxed();
+        Self::new(stream::poll_fn(move |cx| home.create(|| values.poll_next_unpin(cx))))
     }
 
     /// Waits for the next value, for as long as that takes. Cancel safe: no value is lost.
@@ -182,7 +192,8 @@ impl<S, F: Fn(Read<S>) -> Changes<Answer>> QueryStream<S, F> {
 impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target<M> {
     /// Returns the answers to `query`, now and after each change.
     fn answers(self: Arc<Self>, query: M::Query) -> Changes<M::Answer> {
-        Changes::new(stream::try_unfold(Cursor::Start, move |cursor| {
+        let home = self.home().clone();
+        let answers = stream::try_unfold(Cursor::Start, move |cursor| {
             let target = Arc::clone(&self);
             let query = query.clone();
             async move {
@@ -190,7 +201,8 @@ impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target
                 let floor = cursor.wait(|version| target.reach(version)).await;
                 retry(move || target.next_answer(floor, query.clone())).await.map(Some)
             }
-        }))
+        });
+        Changes::with_timers(home, answers)
     }
 
     async fn next_answer(
@@ -267,7 +279,7 @@ impl<A: AppType> Group<A> {
             (value, A::changed(state))
         };
 
-        Changes::new(stream::try_unfold((Cursor::Start, None), move |(cursor, changed)| {
+        let values = stream::try_unfold((Cursor::Start, None), move |(cursor, changed)| {
             let target = Arc::clone(&target);
             let read = read.clone();
             async move {
@@ -278,7 +290,8 @@ impl<A: AppType> Group<A> {
                 let ((value, changed), cursor) = Cursor::after(read);
                 Ok(Some((value, (cursor, changed))))
             }
-        }))
+        });
+        Changes::with_timers(self.target.home().clone(), values)
     }
 
     fn answers<Q: Query<A::State, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
@@ -288,7 +301,8 @@ impl<A: AppType> Group<A> {
                 let begin = move |read| Arc::clone(&target).answers(read);
                 let answers = begin(read.clone());
                 let first = QueryStream { original: read.clone(), sent: read, answers, begin };
-                Changes::new(stream::try_unfold(first, QueryStream::next::<Q>))
+                let values = stream::try_unfold(first, QueryStream::next::<Q>);
+                Changes::with_timers(self.target.home().clone(), values)
             }
             Err(error) => Changes::new(stream::iter([Err(error)])),
         }

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::problem::Problem;
 use crate::operations::admin::{Diagnosis, HealthReport};
@@ -77,7 +77,7 @@ impl State {
 
             tokio::select! {
                 error = self.stopped() => return Err(error),
-                () = sleep(POLL_PAUSE) => {}
+                () = self.home.sleep(POLL_PAUSE) => {}
                 _ = phase.changed() => {}
             }
         }

@@ -18,6 +18,7 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::base::home::HomeRuntime;
 use crate::base::problem::Problems;
 use crate::service::control::exchange;
 use crate::service::directory::opened::Opened;
@@ -52,6 +53,7 @@ pub(crate) enum Phase {
 
 pub(crate) struct State {
     pub(crate) endpoint: ControlEndpoint,
+    pub(crate) home: HomeRuntime,
     pub(crate) process: u64,
     pub(crate) key: KeyPin,
     pub(crate) codec: &'static str,
@@ -79,6 +81,7 @@ impl State {
 
         Self {
             endpoint,
+            home: HomeRuntime::current(),
             process: random::next_u64(),
             key: opened.key.pin(),
             codec: settings.codec.name(),

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use paxos_env::time;
 
+use crate::base::home::HomeRuntime;
 use crate::sharding::clocks::Timestamp;
 
 /// A span of time that contains the true time.
@@ -58,6 +59,6 @@ impl BoundedClock for SystemClock {
 /// [`Interval::latest`]. For a fresh timestamp that takes twice the bound. Cancel safe.
 pub async fn commit_wait(clock: &(impl BoundedClock + ?Sized), at: Timestamp) {
     while let Some(left) = clock.now().wait_for(at) {
-        tokio::time::sleep(left).await;
+        HomeRuntime::default().sleep(left).await;
     }
 }

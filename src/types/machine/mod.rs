@@ -6,6 +6,7 @@
 pub(crate) mod catalog;
 pub(crate) mod files;
 pub(crate) mod migrations;
+pub(crate) mod spans;
 
 use core::fmt;
 use core::future::poll_fn;
@@ -24,6 +25,7 @@ use self::files::StateFiles;
 #[doc(hidden)]
 pub use self::migrations::MigrationStatus;
 use self::migrations::Migrations;
+pub use self::spans::CommandSpans;
 use crate::base::migration_step::MigrationStep;
 
 /// A serialized state, in chunks of any size.
@@ -106,6 +108,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// A panic stops the node and names the slot, since every other replica would panic too. The
     /// future runs to completion unless the node is dropped. It must not block its thread for long,
     /// because the same task enforces request timeouts.
+    ///
+    /// If all commands were sent in one `tracing` span, it runs in that span. [`CommandSpans`] has
+    /// the span of each.
     async fn apply(&mut self, batch: Batch<Self::Command>) -> Vec<Self::Reply>;
 
     /// Returns the highest command level that this release supports. Increase it by one when a
@@ -249,6 +254,12 @@ pub trait StateMachine: Send + Sync + 'static {
     #[doc(hidden)]
     fn query_beside(&self) -> Option<AnswerQueries<Self::Query, Self::Answer>> {
         None
+    }
+
+    /// Makes a query that runs beside later batches enter its caller's span.
+    #[doc(hidden)]
+    fn query_in_span(&self, query: Self::Query, _span: tracing::Span) -> Self::Query {
+        query
     }
 
     /// Returns whether a reply says that its command has changed nothing.

@@ -1,6 +1,8 @@
 //! What a program does through its handles and remote clients.
 
+mod executors;
 mod handles;
 mod queries;
+mod spans;
 mod tokens;
 mod waiting;

@@ -9,6 +9,7 @@ use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout_at;
 
+use crate::base::home::HomeRuntime;
 use crate::low_level::remote::client::call::{Call, CallKind, Phase, Progress};
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
 use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
@@ -34,6 +35,7 @@ pub(crate) struct Connection {
     calls: mpsc::UnboundedSender<Call>,
     permits: Arc<Semaphore>,
     wait_permits: Arc<Semaphore>,
+    home: HomeRuntime,
 }
 
 impl Connection {
@@ -63,7 +65,12 @@ impl Connection {
         tokio::spawn(reconnector.run());
 
         linked.await.expect("the task reports its first connection while a client exists")?;
-        Ok(Self { calls, permits, wait_permits: Arc::new(Semaphore::new(WAITS_MAX)) })
+        Ok(Self {
+            calls,
+            permits,
+            wait_permits: Arc::new(Semaphore::new(WAITS_MAX)),
+            home: HomeRuntime::current(),
+        })
     }
 
     /// Like [`Channel::call`], without boxing the future.
@@ -84,7 +91,9 @@ impl Connection {
             Call { kind, deadline, progress, answer, permit, number: None, uncertainty: None };
         self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
 
-        if let Ok(Ok(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
+        if let Ok(Ok(outcome)) =
+            self.home.create(|| timeout_at((deadline + GRACE).into(), answered)).await
+        {
             return outcome;
         }
         Err(match guard.0.withdraw() {

@@ -20,10 +20,11 @@ use paxos_core::ids::{GroupId, SessionTtl};
 use paxos_core::pacing::Backoff;
 use paxos_env::time;
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout_at;
 
 use self::tracking::Tracking;
 pub(crate) use self::tracking::Versioned;
+use crate::base::home::HomeRuntime;
 use crate::low_level::remote::after;
 use crate::low_level::remote::client::call::CallKind;
 use crate::low_level::remote::client::calls::Timeouts;
@@ -69,11 +70,12 @@ pub(crate) struct Sessions {
     /// The number of a group's calls that are in flight at once. Further ones wait.
     in_flight_max: usize,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupSession>>>,
+    home: HomeRuntime,
 }
 
 impl Sessions {
     pub(crate) fn new(timeouts: Timeouts, in_flight_max: usize) -> Self {
-        Self { timeouts, in_flight_max, groups: Mutex::default() }
+        Self { timeouts, in_flight_max, groups: Mutex::default(), home: HomeRuntime::current() }
     }
 
     /// Returns a channel to `group`. Its session is opened by the first command.
@@ -93,7 +95,8 @@ impl Sessions {
             })
         });
         let session = Arc::clone(session);
-        Arc::new(RoutedChannel { group, route, session, timeouts: self.timeouts })
+        let home = self.home.clone();
+        Arc::new(RoutedChannel { group, route, session, timeouts: self.timeouts, home })
     }
 }
 
@@ -136,6 +139,7 @@ impl Drop for Ticket<'_> {
 
 /// The [`Channel`] to one group over a [`Route`].
 pub(crate) struct RoutedChannel {
+    pub(crate) home: HomeRuntime,
     group: GroupId,
     route: Arc<dyn Route>,
     session: Arc<GroupSession>,
@@ -151,7 +155,9 @@ impl Channel for RoutedChannel {
             permit
         } else {
             // Boxed, so that the future of the usual call stays small.
-            let waited = Box::pin(timeout_at(deadline.into(), in_flight.acquire())).await;
+            let waited =
+                Box::pin(self.home.create(|| timeout_at(deadline.into(), in_flight.acquire())))
+                    .await;
             waited.ok().and_then(Result::ok).ok_or(ClientError::Rejected(Rejection::Busy))?
         };
 
@@ -173,7 +179,7 @@ impl RoutedChannel {
     async fn execute(&self, payload: Payload, deadline: Instant) -> Outcome {
         loop {
             let Some(ticket) = self.session.allocate() else {
-                Box::pin(self.open_session(deadline)).await.map_err(ClientError::Rejected)?;
+                self.home.call(self.open_session(deadline)).await.map_err(ClientError::Rejected)?;
                 continue;
             };
 
@@ -212,7 +218,7 @@ impl RoutedChannel {
             if !is_transient(&rejection) || time::now() + PAUSE_MAX >= deadline {
                 return Err(rejection);
             }
-            sleep(PAUSE_MAX).await;
+            self.home.sleep(PAUSE_MAX).await;
         }
     }
 
@@ -225,7 +231,8 @@ impl RoutedChannel {
     async fn attempt(&self, operation: Operation, timeout: Duration) -> Outcome {
         let doublings = self.session.doublings.load(Ordering::Relaxed);
         let began = (doublings > 0).then(time::now);
-        let outcome = self.route.attempt(self.group, operation, timeout).await;
+        let outcome =
+            self.home.call_pinned(self.route.attempt(self.group, operation, timeout)).await;
 
         let is_quick =
             |began| time::now().saturating_duration_since(began) < self.timeouts.attempt / 2;
@@ -281,7 +288,7 @@ impl RoutedChannel {
                 return Err(error);
             }
 
-            sleep(backoff.next_pause()).await;
+            self.home.sleep(backoff.next_pause()).await;
         }
     }
 }

@@ -108,8 +108,10 @@ pub(crate) fn serve(
 
     let counts = Arc::new(Counts::default());
     let guard = shared.delay_end();
+    let home = shared.home.clone();
     let server = Server { identity, executor, shared, counts: Arc::clone(&counts), options };
     let (stop, dropped) = oneshot::channel();
+    let _entered = home.enter();
     tokio::spawn(run(listener, Arc::new(server), dropped, guard));
     Ok(Serving { _stop: stop, counts })
 }

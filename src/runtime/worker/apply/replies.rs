@@ -4,6 +4,7 @@ use paxos_core::ids::Slot;
 use paxos_core::value::Command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tracing::{Instrument as _, Span};
 
 use super::Applier;
 use super::beside::ReadsBeside;
@@ -31,6 +32,37 @@ pub(super) struct Held<R> {
 }
 
 impl<M: StateMachine> Applier<M> {
+    /// Returns a span for each of the `count` commands that the state machine gets, unless none of
+    /// them was sent in one.
+    pub(super) fn command_spans(
+        &self,
+        batch: &paxos_core::value::Batch,
+        groups: &[usize],
+        count: usize,
+    ) -> Option<Vec<Span>> {
+        let mut spans: Option<Vec<Span>> = None;
+        let mut groups = groups.iter().copied();
+        let mut first = 0;
+        for (command, disposition) in batch.commands().iter().zip(self.dedup.dispositions()) {
+            if *disposition != Disposition::Apply {
+                continue;
+            }
+
+            let len = if command.is_group { groups.next().unwrap_or_default() } else { 1 };
+            if command.client == self.client
+                && let Some(callers) = self.inbox.waiters.callers(command.request.number())
+            {
+                for index in 0..len {
+                    let Some(span) = callers.span(index) else { continue };
+                    let spans = spans.get_or_insert_with(|| vec![Span::none(); count]);
+                    spans[first + index].clone_from(span);
+                }
+            }
+            first += len;
+        }
+        spans
+    }
+
     /// Caches the replies for retries, and answers the local clients whose commands were in the
     /// batch.
     pub(super) fn answer(
@@ -217,7 +249,7 @@ impl<M: StateMachine> Applier<M> {
             let shared = &self.inbox.shared;
             let bucket = read.load.bucket;
 
-            let query = match read.waiter {
+            let mut query = match read.waiter {
                 Waiter::Query(query) => Query::<M::Query, M::Answer>::downcast(query),
                 Waiter::Session(barrier) => {
                     shared.admission.release(bucket, 1);
@@ -231,19 +263,26 @@ impl<M: StateMachine> Applier<M> {
             let is_refused =
                 query.reply_tx.is_closed() || shared.is_diverged() || shared.is_damaged();
             if let Some(beside) = beside.as_mut().filter(|_| !is_refused) {
+                if let Some(span) = query.span.take() {
+                    query.query = self.machine.query_in_span(query.query, *span);
+                }
                 beside.push(query, read.deadline, bucket);
                 continue;
             }
 
             shared.admission.release(bucket, 1);
-            let Query { query, reply_tx } = query;
+            let Query { query, reply_tx, span } = query;
             if is_refused {
                 // The caller may have stopped waiting.
                 let _ = reply_tx.send(Err(ClientError::Rejected(Rejection::Diverged)));
                 continue;
             }
 
-            let answered = self.inbox.drive(self.machine.query(query)).await;
+            let mut answering = self.machine.query(query);
+            if let Some(span) = span {
+                answering = Box::pin(answering.instrument(*span));
+            }
+            let answered = self.inbox.drive(answering).await;
             let answered = answered.map_err(|what| {
                 // A query changes no state, so the node keeps running. Otherwise a client that
                 // retried on each node would stop them all.

@@ -127,12 +127,13 @@ impl RoutedChannel {
         let channel = Arc::clone(self);
         // Dropping the set cancels the read.
         let mut task = JoinSet::new();
-        task.spawn(async move {
+        let read = async move {
             let permit =
                 timeout_at(deadline.into(), channel.session.tracking.reads.acquire()).await;
             let _permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
             channel.send_versioned(operation, deadline).await
-        });
+        };
+        self.home.create(|| task.spawn(read));
 
         let outcome = task.join_next().await.and_then(Result::ok);
         outcome.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
@@ -160,7 +161,7 @@ impl RoutedChannel {
         tracking.advance(version);
         tracking.update(|progress| {
             if !core::mem::replace(&mut progress.is_polling, true) {
-                tokio::spawn(Arc::clone(self).poll_while_awaited());
+                self.home.create(|| tokio::spawn(Arc::clone(self).poll_while_awaited()));
             }
         });
 

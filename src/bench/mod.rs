@@ -25,7 +25,7 @@
 //!
 //! Build it with `--release`. For reads, a mix, or a cluster on other machines, give [`Bench::new`]
 //! a [`Caller`] of your own. The commands are really applied, so use a cluster whose data you can
-//! discard.
+//! discard. [`Report::compare`] puts several transports or storages side by side.
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss, reason = "figures are shown rounded")]

@@ -34,8 +34,8 @@ const FIRST_SHARED_COLUMN: usize = 9;
 /// The width of [`Report::for_terminal`].
 const TERMINAL_WIDTH: usize = 100;
 /// The columns that a terminal always shows, those that it shows next, and those that it never does.
-const MAIN_COLUMNS: [&str; 7] =
-    ["clients", "asked/s", "answers/s", "kind", "p50 us", "p99 us", "failed"];
+const MAIN_COLUMNS: [&str; 8] =
+    ["setup", "clients", "asked/s", "answers/s", "kind", "p50 us", "p99 us", "failed"];
 const COST_COLUMNS: [&str; 4] = ["elections", "batch", "cpu us", "syncs/cmd"];
 const DETAIL_COLUMNS: [&str; 5] = ["p90 us", "p99.9 us", "bytes/cmd", "frames/cmd", "udp/cmd"];
 const GAP: &str = "  ";
@@ -101,6 +101,39 @@ impl Report {
             let label = &measurement.label;
             report.notes.extend(notes(measurement).iter().map(|note| format!("{label}: {note}")));
         }
+        report
+    }
+
+    /// Creates one report for several setups, such as your own adapter and the built-in ones. Each
+    /// has a name, which starts its lines and its notes.
+    ///
+    /// ```
+    /// # use paxos::bench::{Measurement, Report};
+    /// # let [lone, peak, own] = [0, 0, 1].map(|unsent| {
+    /// #     let mut measurement = Measurement::default();
+    /// #     measurement.unsent = unsent;
+    /// #     measurement
+    /// # });
+    /// let report = Report::compare("transports", [("quic", vec![lone, peak]), ("own", vec![own])]);
+    /// assert!(report.notes[0].starts_with("own, "));
+    /// assert_eq!(report.for_terminal(&[]).columns()[0].cells, ["quic", "quic", "own"]);
+    /// ```
+    pub fn compare<'a>(
+        title: impl Into<String>,
+        setups: impl IntoIterator<Item = (&'a str, impl IntoIterator<Item = Measurement>)>,
+    ) -> Self {
+        let mut names = Vec::new();
+        let mut all = Vec::new();
+        for (name, measurements) in setups {
+            for mut measurement in measurements {
+                measurement.label = format!("{name}, {}", measurement.label);
+                names.push(name);
+                all.push(measurement);
+            }
+        }
+
+        let mut report = Self::new(title, &all);
+        report.insert_column(0, "setup", "what was measured", |index| Some(names[index].into()));
         report
     }
 

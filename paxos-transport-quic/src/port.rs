@@ -39,7 +39,7 @@ pub(crate) struct Port {
     carriers: Vec<Carrier>,
     /// Takes the place of TCP.
     custom: Option<CustomCarrier>,
-    /// Whether a member dials TCP where the custom carrier fails.
+    /// Whether a member dials TCP where the custom carrier fails and allows it.
     has_custom_fallback: bool,
     limits: Limits,
     handshakes: Arc<Handshakes>,
@@ -111,9 +111,7 @@ impl Port {
     /// Lets a custom carrier fall back to TCP, if `listen` shows that its addresses are those of an
     /// IP network.
     pub(crate) fn with_fallback_for(mut self, listen: &str) -> Self {
-        self.has_custom_fallback = !self.streams_use_ip()
-            && listen.parse::<SocketAddr>().is_ok()
-            && self.custom.as_ref().is_some_and(CustomCarrier::allows_tcp_fallback);
+        self.has_custom_fallback = !self.streams_use_ip() && listen.parse::<SocketAddr>().is_ok();
         self
     }
 
@@ -284,7 +282,10 @@ impl Port {
             Ok(answer) => return answer,
             Err(close) => close.unwrap_or_else(unresolved),
         };
-        if !self.has_custom_fallback || self.replicas.get().is_none() {
+        let may_fall_back = self.has_custom_fallback
+            && self.replicas.get().is_some()
+            && self.custom.as_ref().is_some_and(|custom| custom.allows_tcp_fallback(address));
+        if !may_fall_back {
             return Err(failure);
         }
 
@@ -329,5 +330,61 @@ impl Port {
         let member = self.reverse.member_at(address, self.limits.handshake_timeout);
         routes.extend(member.map(|member| Route::Stream(Target::Reverse(&self.reverse, member))));
         Ok(routes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::cell::Cell;
+    use core::future::{pending, ready};
+    use std::io;
+
+    use tokio::io::DuplexStream;
+
+    use super::*;
+    use crate::stream_carrier::StreamCarrier;
+
+    /// Has only the required methods.
+    struct Silent;
+
+    impl StreamCarrier for Silent {
+        type Stream = DuplexStream;
+        type Listener = ();
+
+        fn listen(&self, _: &str) -> io::Result<()> {
+            Ok(())
+        }
+
+        async fn accept(&self, (): &mut ()) -> io::Result<DuplexStream> {
+            pending().await
+        }
+
+        async fn connect(&self, _: &str) -> io::Result<DuplexStream> {
+            pending().await
+        }
+    }
+
+    /// Returns whether a member tries TCP after its carrier has failed. It opens no socket.
+    async fn falls_back(listen: &str, address: &str) -> bool {
+        let custom = Some(CustomCarrier::new(Silent));
+        let port = Port::new(vec![Carrier::Tcp], custom, Limits::default());
+        let port = port.with_fallback_for(listen);
+        let handler: Handler = Box::new(|_| Box::pin(async {}));
+        port.replicas.get_or_init(|| handler);
+
+        let is_fallback = Cell::new(false);
+        let dialling = port.dial(address, |route| {
+            is_fallback.set(matches!(route, Route::Stream(Target::Fallback(_))));
+            ready(Err::<(), _>(Close::lost("it is down")))
+        });
+        assert_eq!(dialling.await, Err(Close::lost("it is down")));
+        is_fallback.get()
+    }
+
+    #[tokio::test]
+    async fn carrier_falls_back_only_between_ip_addresses_by_default() {
+        assert!(falls_back("127.0.0.1:1", "127.0.0.1:2").await);
+        assert!(!falls_back("127.0.0.1:1", "localhost:2").await);
+        assert!(!falls_back("localhost:1", "127.0.0.1:2").await);
     }
 }

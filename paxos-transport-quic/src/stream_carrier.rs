@@ -6,6 +6,7 @@ use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
 use core::time::Duration;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -46,11 +47,14 @@ pub trait StreamCarrier: Send + Sync + 'static {
     /// Connects to the node at `address`, which may be this one. The future may be dropped.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// Returns whether a member that listens at an IP address may resolve an address that this
-    /// carrier cannot reach, and dial it over TCP. That links it to members without the carrier
-    /// while a cluster switches. Return `false` if nothing may be sent outside the carrier.
-    fn allows_tcp_fallback(&self) -> bool {
-        true
+    /// Returns whether a member that listens at an IP address may dial `address` over TCP when this
+    /// carrier cannot reach it. That links it to members without the carrier while a cluster
+    /// switches.
+    ///
+    /// The default allows only an IP address, because DNS may give a carrier's name to another host.
+    /// Return `true` if your names are in DNS, or `false` to send nothing outside the carrier.
+    fn allows_tcp_fallback(&self, address: &str) -> bool {
+        address.parse::<SocketAddr>().is_ok()
     }
 }
 
@@ -76,8 +80,8 @@ impl CustomCarrier {
         self.0.open(address).await
     }
 
-    pub(crate) fn allows_tcp_fallback(&self) -> bool {
-        self.0.may_fall_back()
+    pub(crate) fn allows_tcp_fallback(&self, address: &str) -> bool {
+        self.0.may_fall_back(address)
     }
 }
 
@@ -104,7 +108,7 @@ trait ErasedCarrier: Send + Sync {
 
     fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>>;
 
-    fn may_fall_back(&self) -> bool;
+    fn may_fall_back(&self, address: &str) -> bool;
 }
 
 impl<C: StreamCarrier> ErasedCarrier for C {
@@ -131,7 +135,7 @@ impl<C: StreamCarrier> ErasedCarrier for C {
         Box::pin(async move { Ok(Box::new(self.connect(address).await?) as Socket) })
     }
 
-    fn may_fall_back(&self) -> bool {
-        self.allows_tcp_fallback()
+    fn may_fall_back(&self, address: &str) -> bool {
+        self.allows_tcp_fallback(address)
     }
 }

@@ -10,7 +10,7 @@ use crate::service::protocol::transports::Transports;
 #[serde(default)]
 pub(crate) struct TransportChange {
     /// Whether those members reach this node only if it listens on one more protocol.
-    needs_listener: bool,
+    pub(crate) needs_listener: bool,
 }
 
 impl TransportChange {

@@ -4,7 +4,8 @@
 //!
 //! - A node with an adapter dials a link on its port only because of a member's answer, never
 //!   because the adapter is silent.
-//! - A change of transport ends only once every member has answered over the new one.
+//! - A change that needs a second listener ends only once every member has answered over the new
+//!   transport. Any other change does not wait for a member that is down.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -55,6 +56,7 @@ pub(crate) struct TransportCheck {
     directory: Arc<Directory>,
     /// During a change, the options for dialling over the new transport alone.
     change: Option<ControlOptions>,
+    needs_listener: bool,
 }
 
 impl TransportCheck {
@@ -65,7 +67,9 @@ impl TransportCheck {
                 opened.record.transport.iter().flat_map(|name| name.parse()).collect();
             options
         });
-        Self { members, directory: Arc::clone(&opened.directory), change }
+        let needs_listener =
+            opened.record.transport_change.is_some_and(|change| change.needs_listener);
+        Self { members, directory: Arc::clone(&opened.directory), change, needs_listener }
     }
 
     /// Runs during a change, and for as long as the node has an adapter.
@@ -106,9 +110,11 @@ impl TransportCheck {
             None => state.endpoint.clone(),
         };
 
+        // An upgrade from 0.1.5 or a renamed type looks like a change, so silence alone says little.
+        let counts_absent = self.change.is_some() && (self.needs_listener || !is_serving);
         let mut probes = Vec::new();
         for member in view.membership.members() {
-            probes.push(self.difference(&endpoint, &view, member));
+            probes.push(self.difference(&endpoint, &view, member, counts_absent));
         }
         let answers = join_all(probes).await;
         let differences: Vec<_> = answers.into_iter().flatten().collect();
@@ -131,6 +137,7 @@ impl TransportCheck {
         endpoint: &ControlEndpoint,
         view: &View,
         member: &Member,
+        counts_absent: bool,
     ) -> Option<String> {
         let state = &self.members.state;
         let id = member.id;
@@ -143,16 +150,18 @@ impl TransportCheck {
 
         let node = match exchange::describe(endpoint, member.addresses.first()?, None).await {
             Ok(node) => node,
-            Err(_) if !is_changing => return None,
-            Err(error) if is_connected => {
+            Err(error) if is_changing && is_connected => {
                 return Some(format!("{id} is linked only over another transport ({error})"));
             }
-            Err(error) => return Some(format!("{id} is down or has another transport ({error})")),
+            Err(error) => {
+                return counts_absent
+                    .then(|| format!("{id} is down or has another transport ({error})"));
+            }
         };
         let Some(theirs) =
             node.view().filter(|its| its.cluster == view.cluster && its.replica == id)
         else {
-            return is_changing.then(|| format!("{id} is not at its address"));
+            return counts_absent.then(|| format!("{id} is not at its address"));
         };
 
         let own = &state.discovery.transports;

@@ -10,6 +10,7 @@ use paxos_core::membership::{Change, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 use paxos_transport_quic::Carrier::Tcp;
 use paxos_transport_quic::StreamCarrier;
+use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::transports::Pipes;
@@ -143,6 +144,36 @@ fn failed_adapter_is_named_and_not_bypassed_but_a_member_that_is_down_is_no_mism
 }
 
 #[test]
+fn only_a_change_with_a_second_listener_waits_for_a_member_that_is_down() {
+    simulate(async {
+        let site = Site::new().await;
+        let network = MemoryNetwork::new();
+        let settings = |node| over::<1>(&network, site.settings(node));
+        let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
+        nodes[2].shutdown().await.unwrap();
+        let record_last_start = |transports: Value| {
+            let path = site.dir(0).join("replica/node.json");
+            let text = paxos_env::fs::read_to_string(&path).unwrap();
+            let mut record: Value = serde_json::from_str(&text).unwrap();
+            record["transports"] = transports;
+            paxos_env::fs::write(&path, record.to_string()).unwrap();
+        };
+
+        // Release 0.1.5 recorded none.
+        nodes[0].shutdown().await.unwrap();
+        record_last_start(Value::Null);
+        let upgraded = [start_ready(settings(0)).await];
+        change_ends(&site, &upgraded).await;
+
+        upgraded[0].shutdown().await.unwrap();
+        record_last_start(json!({ "carrier": "Tunnel" }));
+        let switched = start_ready(settings(0)).await;
+        sleep(Duration::from_secs(7)).await;
+        names(&switched, "is down or has another transport").await;
+    });
+}
+
+#[test]
 fn node_that_was_removed_while_down_learns_of_it_beside_an_adapter() {
     simulate(async {
         let site = Site::new().await;
@@ -227,7 +258,7 @@ impl StreamCarrier for DeadProxy {
         core::future::ready(Err(io::Error::other("the proxy is down")))
     }
 
-    fn allows_tcp_fallback(&self) -> bool {
+    fn allows_tcp_fallback(&self, _: &str) -> bool {
         self.allows_fallback
     }
 }

@@ -42,11 +42,25 @@ impl Testbed for Device {
     fn make_space(&mut self) {
         self.0.set_capacity(None);
     }
+
+    fn damage(&mut self, bytes: &[u8]) -> bool {
+        let mut is_found = false;
+        for path in self.0.files() {
+            let contents = self.0.contents(&path).unwrap();
+            for (at, _) in contents.windows(bytes.len()).enumerate().filter(|(_, at)| *at == bytes)
+            {
+                self.0.rot(&path, at, 0);
+                is_found = true;
+            }
+        }
+        is_found
+    }
 }
 
 #[test]
 fn wal_passes_the_conformance_suite() {
     let passed = run(Device::default).unwrap();
+    assert!(passed.unchecked_clauses.iter().all(|clause| clause.contains("a review")), "{passed}");
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
 }
 

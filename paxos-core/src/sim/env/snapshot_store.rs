@@ -37,6 +37,9 @@ struct Images {
     note: Option<Bytes>,
     /// Number of crashes, used to invalidate writers from before the last one.
     generation: u64,
+    /// The numbers of the latest writers of a local and of an incoming image.
+    local_turn: u64,
+    incoming_turn: u64,
 }
 
 /// The snapshots of one group on one disk. Clones share the same store.
@@ -106,8 +109,16 @@ impl SnapshotStore for SimSnapshotStore {
     }
 
     fn create(&mut self, _group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
-        let generation = self.images().generation;
-        Ok(Box::new(Writer { snapshot_store: self.clone(), generation, own: Some(Vec::new()) }))
+        let mut images = self.images();
+        images.local_turn += 1;
+        let turn = images.local_turn;
+        let generation = images.generation;
+        Ok(Box::new(Writer {
+            snapshot_store: self.clone(),
+            generation,
+            turn,
+            own: Some(Vec::new()),
+        }))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
@@ -117,7 +128,9 @@ impl SnapshotStore for SimSnapshotStore {
             images.received = Some(Received { meta, bytes: Vec::new(), synced: 0 });
         }
         let generation = images.generation;
-        Ok(Box::new(Writer { snapshot_store: self.clone(), generation, own: None }))
+        images.incoming_turn += 1;
+        let turn = images.incoming_turn;
+        Ok(Box::new(Writer { snapshot_store: self.clone(), generation, turn, own: None }))
     }
 
     fn unfinished(&mut self, _group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
@@ -150,10 +163,20 @@ impl SnapshotStore for SimSnapshotStore {
 struct Writer {
     snapshot_store: SimSnapshotStore,
     generation: u64,
+    turn: u64,
     own: Option<Vec<u8>>,
 }
 
 impl Writer {
+    /// Fails if a later writer has replaced this one.
+    fn check_turn(&self, images: &Images) -> Result<(), StorageError> {
+        let latest = if self.own.is_some() { images.local_turn } else { images.incoming_turn };
+        if self.turn == latest {
+            return Ok(());
+        }
+        Err(StorageError::Mismatch { what: "another image has replaced this one".to_owned() })
+    }
+
     /// Runs `what` on the incoming image. Fails if the image is gone or the disk has crashed since.
     fn with<T>(
         &self,
@@ -177,29 +200,39 @@ impl SnapshotWriter for Writer {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        let mut images = self.snapshot_store.images();
+        self.check_turn(&images)?;
         if let Some(own) = &mut self.own {
             own.extend_from_slice(bytes);
             return Ok(());
         }
 
-        let mut images = self.snapshot_store.images();
         self.with(&mut images, |received| {
             received.bytes.extend_from_slice(bytes);
             if received.bytes.len() - received.synced >= SYNC_BYTES {
                 received.synced = received.bytes.len();
             }
-        })
+        })?;
+
+        if images.received.take_if(|image| image.bytes.len() as u64 > image.meta.bytes).is_some() {
+            let what = "the image is longer than the peer offered".to_owned();
+            return Err(StorageError::Corrupt { what });
+        }
+        Ok(())
     }
 
     fn finish(self: Box<Self>, meta: &SnapshotMeta) -> Result<(), StorageError> {
         let mut images = self.snapshot_store.images();
+        self.check_turn(&images)?;
         let bytes = match &self.own {
             Some(own) => own.clone(),
             None => self.with(&mut images, |received| core::mem::take(&mut received.bytes))?,
         };
 
-        if self.own.is_none() {
-            images.received = None;
+        let received = images.received.take_if(|_| self.own.is_none());
+        if meta.governs.is_empty() || received.is_some_and(|received| received.meta != *meta) {
+            let what = format!("the metadata of {} does not fit this image", meta.slot);
+            return Err(StorageError::Mismatch { what });
         }
 
         if (bytes.len() as u64, digest_of(&bytes)) != (meta.bytes, meta.digest) {
@@ -207,6 +240,9 @@ impl SnapshotWriter for Writer {
             return Err(StorageError::Corrupt { what });
         }
 
+        if images.received.take_if(|received| received.meta.slot <= meta.slot).is_some() {
+            images.incoming_turn += 1;
+        }
         images.shallow.take_if(|shallow| shallow.slot == meta.slot);
         images.finished.retain(|(known, _)| known.slot != meta.slot);
         images.finished.push((meta.clone(), Bytes::from(bytes)));
@@ -238,7 +274,9 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
     use super::*;
-    use crate::ids::LogClock;
+    use crate::ids::{LogClock, ReplicaId};
+    use crate::membership::Membership;
+    use crate::snapshot::EffectiveMembership;
 
     const GROUP: GroupId = GroupId::new(1);
 
@@ -247,7 +285,10 @@ mod tests {
             group: GROUP,
             slot: Slot::new(slot),
             clock: LogClock::default(),
-            governs: Vec::new(),
+            governs: vec![EffectiveMembership {
+                from: Slot::FIRST,
+                membership: Membership::voters_only([ReplicaId::new(1)]).unwrap(),
+            }],
             bytes: image.len() as u64,
             digest: digest_of(image),
         }

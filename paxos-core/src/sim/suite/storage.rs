@@ -2,8 +2,8 @@
 //!
 //! Implement [`Testbed`] for the adapter and call [`run`]. The suite is deterministic, expects only
 //! what [`crate::port`] documents, and compares the adapter with a [`crate::sim::SimDisk`] that got
-//! the same writes. See docs/adapters.md. Crashing after every call follows "All File Systems Are
-//! Not Created Equal" (OSDI 2014).
+//! the same writes, one for each group. See docs/adapters.md. Crashing after every call follows
+//! "All File Systems Are Not Created Equal" (OSDI 2014).
 //!
 //! # Examples
 //!
@@ -16,13 +16,20 @@
 //! ```
 
 mod cases;
+mod contract;
+mod faults;
+mod groups;
 mod harness;
 mod images;
 mod memory;
+mod model;
+mod stores;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use core::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::port::{Format, Storage, StorageError};
 
@@ -67,6 +74,15 @@ pub trait Testbed {
 
     /// Frees space after [`Testbed::fill`].
     fn make_space(&mut self) {}
+
+    /// Flips a bit in every copy of `bytes` on the device. No storage is open meanwhile.
+    ///
+    /// Returns false if this is not supported or there is no copy, which skips the checks of
+    /// damaged data.
+    fn damage(&mut self, bytes: &[u8]) -> bool {
+        let _ = bytes;
+        false
+    }
 }
 
 /// A requirement on a storage.
@@ -77,7 +93,7 @@ pub enum Rule {
     Lives,
     /// Each batch gets a durability proof, in batch order.
     Proofs,
-    /// Durable writes are recovered by the next incarnation.
+    /// Durable writes, and created and retired groups, are recovered by the next incarnation.
     Memory,
     /// Loads return exactly the requested committed values.
     Loads,
@@ -137,7 +153,7 @@ impl Rule {
 pub struct Broken {
     /// The violated rule.
     pub rule: Rule,
-    /// The actual and the expected behaviour.
+    /// The actual and the expected behaviour, and the clause of the contract.
     pub what: String,
 }
 
@@ -165,22 +181,28 @@ pub struct Passed {
     /// The rules that were skipped because the testbed cannot inject the fault or the storage has
     /// no snapshots.
     pub unchecked: Vec<Rule>,
+    /// The clauses of the rules in `kept` that were not checked, each with the reason.
+    pub unchecked_clauses: Vec<String>,
 }
 
 impl fmt::Display for Passed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines = self.kept.iter().map(|rule| format!("kept: {}", rule.words()));
         let rest = self.unchecked.iter().map(|rule| format!("not checked: {}", rule.words()));
-        f.write_str(&lines.chain(rest).collect::<Vec<_>>().join("\n"))
+        let clauses = self.unchecked_clauses.iter().map(|clause| format!("not checked: {clause}"));
+        f.write_str(&lines.chain(rest).chain(clauses).collect::<Vec<_>>().join("\n"))
     }
 }
 
-/// Whether a rule could be checked.
+/// Whether a clause could be checked.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Checked {
     Yes,
-    No,
+    /// The storage or the testbed lacks this method or ability.
+    Lacks(&'static str),
 }
+
+type Outcome = Result<Checked, String>;
 
 /// Checks every rule, each on fresh testbeds from `make`.
 ///
@@ -215,23 +237,34 @@ fn check<T: Testbed + 'static>(
     passed: &mut Passed,
 ) -> Result<(), Broken> {
     let mut testbeds = || Box::new(make()) as Box<dyn Testbed>;
-    let checked = match rule {
-        Rule::Lives => cases::incarnations(&mut testbeds),
-        Rule::Proofs => cases::proofs(&mut testbeds),
-        Rule::Memory => cases::memory(&mut testbeds),
-        Rule::Loads => cases::loads(&mut testbeds),
-        Rule::Trims => cases::trims(&mut testbeds),
-        Rule::Power => cases::power(&mut testbeds),
-        Rule::Failure => cases::failure(&mut testbeds),
-        Rule::Refusal => cases::refusal(&mut testbeds),
-        Rule::Sizes => cases::sizes(&mut testbeds),
-        Rule::Space => cases::space(&mut testbeds),
-        Rule::Snapshots => images::snapshots(&mut testbeds),
-    };
+    let mut is_checked = false;
+    let mut unchecked = Vec::new();
+    for (clause, case) in contract::clauses(rule) {
+        match check_clause(rule, clause, *case, &mut testbeds)? {
+            Checked::Yes => is_checked = true,
+            Checked::Lacks(what) => unchecked.push(format!("{clause} (needs {what})")),
+        }
+    }
 
-    match checked.map_err(|what| Broken { rule, what })? {
-        Checked::Yes => passed.kept.push(rule),
-        Checked::No => passed.unchecked.push(rule),
+    if is_checked {
+        passed.kept.push(rule);
+        passed.unchecked_clauses.extend(unchecked);
+    } else {
+        passed.unchecked.push(rule);
     }
     Ok(())
+}
+
+fn check_clause(
+    rule: Rule,
+    clause: &str,
+    case: contract::Case,
+    make_testbed: harness::MakeTestbed<'_>,
+) -> Result<Checked, Broken> {
+    let outcome = catch_unwind(AssertUnwindSafe(|| case(make_testbed))).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Err(format!("a call panicked: {}", text.unwrap_or_default()))
+    });
+    outcome.map_err(|what| Broken { rule, what: format!("{what} (contract: {clause})") })
 }

@@ -1,10 +1,11 @@
-//! The checks of the log, with one function per rule.
+//! The checks of one group's log on fixed histories.
 
-use super::Checked;
+use super::contract::{NO_FAILURES, NO_FILL, NO_POWER_CUTS};
 use super::harness::{
     MakeTestbed, OpenStorage, ballot, difference, expected, expected_load, history, range, value,
     vote,
 };
+use super::{Checked, Outcome};
 use crate::durable::Write;
 use crate::ids::{Incarnation, ReplicaId, Slot};
 use crate::port::{DiskSpace, Loaded, Start, StorageError};
@@ -13,8 +14,6 @@ use crate::port::{DiskSpace, Loaded, Start, StorageError};
 const CUTS: u64 = 14;
 /// Number of 8 KiB votes within which a storage must report a full disk.
 const VOTES_MAX: u64 = 20_000;
-
-type Outcome = Result<Checked, String>;
 
 fn compare(found: &OpenStorage, writes: &[Write], when: &str) -> Result<(), String> {
     match difference(&found.recovered, &expected(writes)) {
@@ -230,7 +229,7 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
         }
 
         if !testbed.cut_power_after(cut) {
-            return Ok(Checked::No);
+            return Ok(NO_POWER_CUTS);
         }
 
         let mut proved = history[..call].concat().len();
@@ -279,7 +278,7 @@ pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
         opened.write(vec![all[0].clone()])?;
 
         if !testbed.fail_once() {
-            return Ok(Checked::No);
+            return Ok(NO_FAILURES);
         }
         if opened.try_write(vec![all[1].clone()]).is_ok() {
             return Err("a write was reported durable although the device failed".to_owned());
@@ -353,7 +352,7 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut testbed = make_testbed();
     let mut opened = OpenStorage::begin(&mut *testbed)?;
     if !testbed.fill() {
-        return Ok(Checked::No);
+        return Ok(NO_FILL);
     }
 
     let mut writes = Vec::new();

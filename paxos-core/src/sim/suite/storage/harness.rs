@@ -50,7 +50,7 @@ pub(super) fn vote(slot: u64, round: u64, value: Value) -> Write {
 }
 
 /// Returns a write stating that the membership after `changes` changes takes effect at slot `from`.
-fn governs(from: u64, changes: u16) -> Write {
+pub(super) fn governs(from: u64, changes: u16) -> Write {
     let mut membership = format().membership;
     for id in 0..changes {
         let change = Change::AddObserver(Member::new(ReplicaId::new(10 + id)));
@@ -85,7 +85,7 @@ pub(super) fn expected(writes: &[Write]) -> Recovered {
     expected_disk(writes).1
 }
 
-fn expected_disk(writes: &[Write]) -> (SimDisk, Recovered) {
+pub(super) fn expected_disk(writes: &[Write]) -> (SimDisk, Recovered) {
     let mut disk = SimDisk::new(format());
     let mut recover = || disk.recover(NONCE).expect("in-memory recovery succeeds").remove(0);
     let origin = origin(&recover());
@@ -100,7 +100,7 @@ pub(super) fn expected_load(writes: &[Write], range: LoadRange) -> Loaded {
     expected_disk(writes).0.load(range).expect("memory can be read")
 }
 
-fn origin(recovered: &Recovered) -> Origin {
+pub(super) fn origin(recovered: &Recovered) -> Origin {
     Origin {
         cluster: recovered.format.cluster,
         group: recovered.format.group,
@@ -121,7 +121,9 @@ pub(super) struct OpenStorage {
 impl OpenStorage {
     pub(super) fn try_begin(testbed: &mut dyn Testbed) -> Result<Self, StorageError> {
         let mut storage = testbed.open(&format())?;
-        let recovered = storage.recover(NONCE)?.remove(0);
+        let own = storage.recover(NONCE)?.into_iter().find(|found| found.format.group == GROUP);
+        let what = format!("recover does not return {GROUP}, which the storage was opened with");
+        let recovered = own.ok_or(StorageError::Mismatch { what })?;
         let batches = Batches::new(origin(&recovered));
         Ok(Self { storage, recovered, batches })
     }

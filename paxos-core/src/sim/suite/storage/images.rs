@@ -1,21 +1,22 @@
 //! Checks that snapshot images are complete or absent, whatever happens while they are written.
 
 use super::Checked;
+use super::contract::NO_SNAPSHOTS;
 use super::harness::{GROUP, MakeTestbed, OpenStorage, format};
 use crate::ids::{LogClock, Slot};
 use crate::port::{SnapshotStore, StorageError};
 use crate::snapshot::{EffectiveMembership, ImageHasher, SnapshotMeta};
 
-type Store = Box<dyn SnapshotStore>;
+pub(super) type Store = Box<dyn SnapshotStore>;
 
 /// Returns test data in which no two words are equal.
-fn image(seed: u64, len: usize) -> Vec<u8> {
+pub(super) fn image(seed: u64, len: usize) -> Vec<u8> {
     let words =
         (0..len.div_ceil(8) as u64).map(|at| (seed << 40 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     words.flat_map(u64::to_le_bytes).take(len).collect()
 }
 
-fn meta(slot: u64, image: &[u8]) -> SnapshotMeta {
+pub(super) fn meta(slot: u64, image: &[u8]) -> SnapshotMeta {
     let mut hasher = ImageHasher::new();
     hasher.update(image);
     SnapshotMeta {
@@ -31,7 +32,7 @@ fn meta(slot: u64, image: &[u8]) -> SnapshotMeta {
     }
 }
 
-fn failed(what: &'static str) -> impl Fn(StorageError) -> String {
+pub(super) fn failed(what: &'static str) -> impl Fn(StorageError) -> String {
     move |error| format!("{what} failed: {error}")
 }
 
@@ -51,14 +52,19 @@ fn make(store: &mut Store, slot: u64, bytes: &[u8]) -> Result<SnapshotMeta, Stri
 }
 
 /// Reads an image in unaligned chunks.
-fn read(store: &mut Store, meta: &SnapshotMeta) -> Result<Option<Vec<u8>>, String> {
+pub(super) fn read(store: &mut Store, meta: &SnapshotMeta) -> Result<Option<Vec<u8>>, String> {
     let Some(mut reader) = store.open(meta).map_err(failed("opening an image"))? else {
         return Ok(None);
     };
 
+    let step = 777 + meta.bytes as usize / 5;
     let mut bytes = Vec::new();
     loop {
-        let piece = reader.read_at(bytes.len() as u64, 777).map_err(failed("reading an image"))?;
+        let piece = reader.read_at(bytes.len() as u64, step).map_err(failed("reading an image"))?;
+        let due = step.min(meta.bytes as usize - bytes.len());
+        if piece.len() != due {
+            return Err(format!("read_at returned {} bytes, expected {due}", piece.len()));
+        }
         if piece.is_empty() {
             return Ok(Some(bytes));
         }
@@ -84,7 +90,7 @@ pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String
     for seed in 0..8 {
         let mut testbed = make_testbed();
         let mut opened = OpenStorage::begin(&mut *testbed)?;
-        let Some(mut store) = opened.storage.snapshots() else { return Ok(Checked::No) };
+        let Some(mut store) = opened.storage.snapshots() else { return Ok(NO_SNAPSHOTS) };
         let first = image(1, 10_000);
         let second = image(2, 70_001);
         let older = make(&mut store, 10, &first)?;

@@ -2,6 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "each call is affected by only a few faults")]
 
+mod catalogue;
+mod device;
+mod store;
+
 use std::collections::BTreeMap;
 
 use super::{MemoryTestbed, Rule, Testbed, run, run_one};
@@ -333,5 +337,7 @@ fn unsupported_rules_are_reported_as_unchecked() {
 
     let passed = run(|| Plain(MemoryTestbed::default())).unwrap();
     assert_eq!(passed.unchecked, [Rule::Power, Rule::Failure, Rule::Space]);
-    assert!(passed.to_string().contains("not checked: a full device"), "{passed}");
+    for words in ["not checked: a full device", "needs Storage::create_groups", "Testbed::damage"] {
+        assert!(passed.to_string().contains(words), "{passed}");
+    }
 }

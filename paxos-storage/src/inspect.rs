@@ -72,6 +72,25 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     _lock: F::Lock,
 }
 
+/// Says why `dir` has no log to read, if it belongs to a node with a storage adapter.
+pub(crate) fn adapter_error(fs: &impl FileSystem, dir: &Path) -> Option<StorageError> {
+    let is_home = |home: &Path| {
+        ["storage.json", "node.json"]
+            .iter()
+            .all(|name| fs.exists(&home.join(name)).unwrap_or(false))
+    };
+    let home = dir.join("replica");
+    let home = home.ancestors().take(3).find(|home| is_home(home))?;
+
+    let what = format!(
+        "{} keeps its log in a storage adapter, which only the node's own program can open; keep \
+         the directory. To recover from it, that program calls `Survivors::inspect_with` \
+         (docs/adapters.md); to read its state, start the node and take a backup",
+        home.display()
+    );
+    Some(StorageError::Mismatch { what })
+}
+
 impl Inspection {
     /// Reads and checks a directory, even one that a peer has refused.
     ///
@@ -81,7 +100,7 @@ impl Inspection {
     /// - [`StorageError::AlreadyOpen`] while a replica runs in it.
     /// - [`StorageError::Corrupt`] if damage would prevent a start.
     /// - [`StorageError::Mismatch`] if it has another format version, or holds another replica's
-    ///   files.
+    ///   files, or if its node has a storage adapter.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         Self::open_on(ReadOnlyFs, dir)
     }
@@ -91,7 +110,10 @@ impl<F: FileSystem> Inspection<F> {
     /// Like [`Inspection::open`], on the given file system.
     pub fn open_on(fs: F, dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         let dir = dir.as_ref();
-        let not_formatted = || StorageError::NotFormatted { path: dir.to_owned() };
+        let not_formatted = || {
+            adapter_error(&fs, dir)
+                .unwrap_or_else(|| StorageError::NotFormatted { path: dir.to_owned() })
+        };
         if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(not_formatted());
         }

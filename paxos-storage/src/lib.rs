@@ -3,7 +3,7 @@
 //! [`Wal`] keeps promises, votes and chosen values on a disk that may lose power at any moment.
 //! [`MemoryStorage`] keeps them until the process exits. Both implement
 //! [`paxos_core::port::Storage`]; this crate contains no protocol logic. [`SharedLog`] lets the
-//! nodes of several groups share one log.
+//! nodes of several groups share one log. [`ordered`] makes a storage of a key-value store.
 //!
 //! ```
 //! use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
@@ -60,6 +60,7 @@ mod log;
 mod memory;
 mod meta;
 mod options;
+pub mod ordered;
 mod parity;
 pub mod private;
 mod repair;

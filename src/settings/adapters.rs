@@ -94,6 +94,7 @@ impl Settings {
     ///
     /// `open` opens the storage of the replica that the [`Format`] names, and creates it if it does
     /// not exist. It gets a directory for its files, is called once per start, and may block.
+    /// [`crate::storage::ordered`] makes a complete storage of any ordered key-value store.
     ///
     /// | To | The adapter must add |
     /// |---|---|
@@ -105,7 +106,9 @@ impl Settings {
     ///
     /// The node refuses a storage that is another replica's, was emptied, or is a copy from before
     /// its last start. A directory keeps the kind of storage that it was created with, but the nodes
-    /// of a cluster may differ. `paxosctl` reads and restores only the write-ahead log.
+    /// of a cluster may differ. `paxosctl` cannot open the storage, so the program restores with
+    /// [`crate::service::RestoreOrder::record_with`], and recovers with
+    /// [`crate::service::Survivors::inspect_with`].
     #[must_use]
     pub fn storage_adapter<S: Storage + 'static>(
         mut self,

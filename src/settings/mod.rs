@@ -51,7 +51,7 @@ use paxos_core::quorum::VOTERS_MAX;
 use paxos_storage::WalOptions;
 use paxos_transport_quic::{Carrier, Limits};
 
-use self::adapters::Adapters;
+pub(crate) use self::adapters::Adapters;
 use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::process::LogFormat;

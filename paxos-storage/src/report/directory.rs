@@ -2,8 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use paxos_core::port::StorageError;
 use paxos_env::fs;
 
+use crate::fs::ReadOnlyFs;
+use crate::inspect::adapter_error;
 use crate::layout::META;
 
 /// The subdirectory in which programs like `kv` keep their data.
@@ -22,6 +25,11 @@ pub fn data(named: &str) -> PathBuf {
     let home = [named.join(REPLICA), named.to_owned()].into_iter().find(is_home);
     home.filter(|_| !fs::is_present(named.join(META)))
         .map_or_else(|| named.to_owned(), |at| at.join(DATA))
+}
+
+/// Fails, and says what to do, if `named` belongs to a node whose log is in a storage adapter.
+pub fn check_no_adapter(named: &str) -> Result<(), StorageError> {
+    adapter_error(&ReadOnlyFs, Path::new(named)).map_or(Ok(()), Err)
 }
 
 /// Returns whether `named` resolves to a formatted data directory.

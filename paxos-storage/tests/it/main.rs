@@ -25,6 +25,7 @@ mod lifecycle;
 mod many_groups;
 mod memory;
 mod mounted;
+mod ordered;
 mod parity;
 mod returns;
 mod same_round;

@@ -23,6 +23,7 @@ pub(crate) fn run(source: &str, group: Option<GroupId>) -> Result<(), Failure> {
     let written = if Path::new(source).is_file() || directory::is_data(source) {
         dump.write(source, io::stdout().lock())
     } else {
+        directory::check_no_adapter(source).map_err(|error| Failure::Failed(error.to_string()))?;
         dump.write_backup(
             Path::new(source),
             BackupReader::open(source, group)?,

@@ -58,6 +58,8 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     let Err(Failure::NoAnswer(why)) = exported else { return exported };
 
     // The replica is probably stopped. If it is not, it still holds the directory's lock.
+    directory::check_no_adapter(node)
+        .map_err(|error| Failure::NoAnswer(format!("{why}; {error}")))?;
     let dir = directory::data(node);
     let Some(export) = OfflineExport::select(&dir, target.group) else {
         return Err(Failure::NoAnswer(format!(

@@ -52,6 +52,7 @@ pub(crate) fn failed(error: &RecoveryError) -> Failure {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let target = &arguments.target;
+    directory::check_no_adapter(&target.dir).map_err(|error| Failure::Failed(error.to_string()))?;
     let dir = directory::data(&target.dir);
     let method = RecoveryMethod::choose(&dir, arguments.others.len(), arguments.yes);
 

@@ -257,6 +257,7 @@ pub(crate) async fn prepare<M: StateMachine>(
     let mut workers: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
     let bounds = Bounds::default();
     let last_slot = last_stored(&recovered);
+    let lacks_store = snapshots.is_none();
     let Restored { session_state, mut snapshot_init, store } = restore_at_startup(
         snapshots,
         &mut recovered,
@@ -284,10 +285,15 @@ pub(crate) async fn prepare<M: StateMachine>(
             start_snapshots(store, recovered.format.group, &mut snapshot_init)?,
         ));
     } else {
+        snapshot_init.lacks_store = lacks_store;
+        let cause = if lacks_store {
+            "the storage has no snapshot store"
+        } else {
+            "the state machine makes none"
+        };
         tracing::info!(
             replica = recovered.format.replica.number(),
-            "no snapshots: the state machine makes none, or the storage keeps none; \
-             the log is never trimmed"
+            "no snapshots: {cause}, so the log is never trimmed"
         );
     }
     Ok(Prepared { journal, recovered, snapshot_init, session_state, workers })
@@ -527,6 +533,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let format = recovered.format.clone();
     let incarnation = recovered.incarnation;
     let last_slot = last_stored(&recovered);
+    let lacks_store = snapshots.is_none();
     let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);

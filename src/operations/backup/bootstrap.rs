@@ -39,7 +39,7 @@ pub(crate) trait LogWriter {
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
 }
 
-impl<S: Storage> LogWriter for S {
+impl LogWriter for &mut (dyn Storage + '_) {
     fn snapshot_store(&mut self) -> Option<Box<dyn SnapshotStore>> {
         self.snapshots()
     }
@@ -51,7 +51,7 @@ impl<S: Storage> LogWriter for S {
 
 /// Bootstraps `storage` with the data that `copy` supplies, which comes from the cluster `old`.
 pub(crate) fn found(
-    storage: &mut impl Storage,
+    mut storage: &mut dyn Storage,
     old: ClusterId,
     copy: impl FnOnce(&mut Bootstrapper<'_>) -> Result<(), BackupError>,
 ) -> Result<Founded, BackupError> {
@@ -67,7 +67,7 @@ pub(crate) fn found(
         return Err(BackupError::SameCluster(cluster));
     }
 
-    let filled = fill(storage, recovered, copy)?;
+    let filled = fill(&mut storage, recovered, copy)?;
     let snapshot = filled.snapshot.as_ref().map(SnapshotInfo::of);
     Ok(Founded { cluster, snapshot, last: filled.committed })
 }

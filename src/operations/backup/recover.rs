@@ -244,7 +244,7 @@ pub(crate) fn survey_log(dir: &Path) -> Result<Survey, RecoveryError> {
         cluster: recovered.format.cluster,
         replica: recovered.format.replica,
         life: inspection.incarnation(),
-        voters: newest(&recovered).voters().iter().map(|member| member.id).collect(),
+        voters: voters(&recovered),
         snapshot: recovered.snapshot.as_ref().map(SnapshotInfo::of),
         committed,
         last: salvaged.last().map_or(committed, |kept| kept.slot),
@@ -291,6 +291,11 @@ fn known(recovered: &Recovered) -> Vec<&Membership> {
 
 fn newest(recovered: &Recovered) -> &Membership {
     known(recovered).first().expect("the format has a membership")
+}
+
+/// Returns the voters of the newest stored membership.
+pub(crate) fn voters(recovered: &Recovered) -> Vec<ReplicaId> {
+    newest(recovered).voters().iter().map(|member| member.id).collect()
 }
 
 impl Survey {
@@ -425,7 +430,7 @@ impl Survey {
     ) -> Result<Recovery, RecoveryError> {
         let paths = self.paths.clone();
         let old = self.found.cluster;
-        let membership = self.single_member()?;
+        let format = successor_format(&self.recovered)?;
         let kept_beside = paths.kept(old);
         let kept_inside = in_place::kept(&paths.dir, old);
         if let Some(taken) =
@@ -442,9 +447,6 @@ impl Survey {
             (in_place::staging(&paths.dir), kept_inside)
         };
 
-        let group = self.recovered.format.group;
-        let replica = self.found.replica;
-        let format = Format { cluster: fresh_cluster(), group, replica, membership };
         let mut wal = Wal::format(&staging, &format, options)?;
         let founded = fill(&mut self, &mut wal, &format)?;
         drop(wal);
@@ -464,27 +466,33 @@ impl Survey {
             founded: Some(founded),
         })
     }
+}
 
-    /// Builds the membership in which this replica is the only member.
-    fn single_member(&self) -> Result<Membership, RecoveryError> {
-        let id = self.found.replica;
-        let known = known(&self.recovered);
-        // If the replica was removed, an older membership still has its addresses and keys.
-        let own = known.iter().flat_map(|known| known.members()).find(|member| member.id == id);
-        let mut member = own.cloned().unwrap_or_else(|| Member::new(id));
-        // A stored address may contain control characters. It cannot resolve, and `new` refuses it.
-        member.addresses.retain(|address| !address.contains(char::is_control));
+/// Returns the format of a survivor's replica as the only member of a new cluster.
+pub(crate) fn successor_format(recovered: &Recovered) -> Result<Format, RecoveryError> {
+    let Format { group, replica, .. } = recovered.format;
+    Ok(Format { cluster: fresh_cluster(), group, replica, membership: single_member(recovered)? })
+}
 
-        let newest = newest(&self.recovered);
-        let rule = QuorumRule::Majority;
-        let single_member =
-            Membership::new(Epoch::FIRST, vec![member], Vec::new(), rule, newest.window())
-                .map_err(|error| StorageError::Mismatch { what: error.to_string() })?;
-        Ok(match newest.lease() {
-            Some(terms) => single_member.with_lease(terms),
-            None => single_member,
-        })
-    }
+/// Builds the membership in which this replica is the only member.
+fn single_member(recovered: &Recovered) -> Result<Membership, RecoveryError> {
+    let id = recovered.format.replica;
+    let known = known(recovered);
+    // If the replica was removed, an older membership still has its addresses and keys.
+    let own = known.iter().flat_map(|known| known.members()).find(|member| member.id == id);
+    let mut member = own.cloned().unwrap_or_else(|| Member::new(id));
+    // A stored address may contain control characters. It cannot resolve, and `new` refuses it.
+    member.addresses.retain(|address| !address.contains(char::is_control));
+
+    let newest = newest(recovered);
+    let rule = QuorumRule::Majority;
+    let single_member =
+        Membership::new(Epoch::FIRST, vec![member], Vec::new(), rule, newest.window())
+            .map_err(|error| StorageError::Mismatch { what: error.to_string() })?;
+    Ok(match newest.lease() {
+        Some(terms) => single_member.with_lease(terms),
+        None => single_member,
+    })
 }
 
 /// A completed recovery.

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Recovered;
 use paxos_env::fs::{self, File};
-use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::checksums::CHECKSUMS;
 use crate::operations::backup::error::{BackupError, failed};
 use crate::operations::backup::in_place::sync_dir;
+use crate::operations::backup::stopped::StoppedLog;
 
 pub(crate) const ROOT: &str = "state";
 /// An empty file beside [`ROOT`], which tells a lost state directory from one that never existed.
@@ -79,7 +79,7 @@ pub(crate) enum StoredState {
 }
 
 impl StoredState {
-    pub(crate) fn find(home: &Path, inspection: &Inspection, recovered: &Recovered) -> Self {
+    pub(crate) fn find(home: &Path, inspection: &dyn StoppedLog, recovered: &Recovered) -> Self {
         if recovered.snapshot.as_ref().and_then(|meta| inspection.shallow_snapshot(meta)).is_none()
         {
             return Self::WithLog;

@@ -1,10 +1,14 @@
 //! Backs up the directory of a stopped replica without modifying it.
 
+use core::fmt;
+use core::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 
+use bytes::Bytes;
 use paxos_core::bootstrap::{known_prefix, salvage};
 use paxos_core::ids::{GroupId, Slot};
-use paxos_core::port::{LoadRange, Recovered, StorageError};
+use paxos_core::port::{Format, LoadRange, Loaded, Recovered, SnapshotReader, StorageError};
+use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
@@ -13,6 +17,50 @@ use crate::operations::backup::file::Writer;
 use crate::operations::backup::info::{BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES};
 use crate::operations::backup::sink::{Sink, copy_snapshot};
 use crate::types::error::MakeSnapshotError;
+
+/// The log of a stopped node, in any storage. The methods are those of [`Inspection`], for the newest
+/// snapshot.
+#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only a service merges groups"))]
+pub(crate) trait StoppedLog: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+    fn turn_to(&mut self, group: GroupId) -> bool;
+    fn format(&self) -> &Format;
+    fn recovered(&mut self) -> Result<Recovered, StorageError>;
+    fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError>;
+    fn open_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+    ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError>;
+    fn shallow_snapshot(&self, meta: &SnapshotMeta) -> Option<Bytes>;
+}
+
+impl StoppedLog for Inspection {
+    fn turn_to(&mut self, group: GroupId) -> bool {
+        Self::turn_to(self, group)
+    }
+
+    fn format(&self) -> &Format {
+        Self::format(self)
+    }
+
+    fn recovered(&mut self) -> Result<Recovered, StorageError> {
+        Self::recovered(self)
+    }
+
+    fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
+        Self::load(self, range)
+    }
+
+    fn open_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+    ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
+        Self::open_snapshot(self, meta)
+    }
+
+    fn shallow_snapshot(&self, meta: &SnapshotMeta) -> Option<Bytes> {
+        Self::shallow_snapshot(self, meta)
+    }
+}
 
 /// The slots to copy from a directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -81,7 +129,7 @@ pub fn export_stopped_group(
 
 /// Copies a directory's snapshot and log to `sink`.
 pub(crate) fn copy_directory(
-    inspection: &mut Inspection,
+    inspection: &mut dyn StoppedLog,
     recovered: &Recovered,
     extent: Extent,
     sink: &mut impl Sink,
@@ -91,8 +139,10 @@ pub(crate) fn copy_directory(
         if let Some(head) = inspection.shallow_snapshot(meta) {
             sink.shallow(meta, head)?;
         } else {
-            let reader = inspection.open_snapshot(meta)?;
-            let mut reader = reader.expect("the snapshot was listed under the directory's lock");
+            let Some(mut reader) = inspection.open_snapshot(meta)? else {
+                let what = format!("the snapshot of {} is listed, but missing", meta.slot);
+                return Err(StorageError::Corrupt { what }.into());
+            };
             copy_snapshot(reader.as_mut(), meta, sink)?;
         }
         copied = meta.slot;

@@ -27,6 +27,7 @@ impl Driver {
         let status = self.replica.status();
         let clock = self.check_clocks();
         self.shared.unapplied.forget_through(status.trimmed);
+        self.clear_no_snapshots(status.committed);
 
         let disagreeing = status.disagreeing.clone();
         let repairing = status.repairing;

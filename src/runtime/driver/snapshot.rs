@@ -15,6 +15,7 @@ use paxos_core::trace::Event;
 
 use crate::base::problem::Problem;
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::snapshot_state::Lack;
 use crate::runtime::mailbox::permits::Permit;
 use crate::runtime::mailbox::{
     ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
@@ -27,6 +28,8 @@ use crate::types::error::{MakeSnapshotError, Rejection, TrimLogError};
 
 /// The problem that lasts from a failed snapshot until the next one succeeds.
 const SNAPSHOT_FAILED: &str = "snapshot_failed";
+/// The problem of a replica that needs a snapshot, and supports none.
+const NO_SNAPSHOTS: &str = "no_snapshots";
 
 /// The action to take for a received snapshot.
 #[derive(Debug)]
@@ -188,10 +191,25 @@ impl Driver {
             let above = self.state_wanted_above().unwrap_or(above);
             self.snapshots.fetch(from, above, now);
         } else {
-            tracing::warn!(
-                replica = self.id.number(), %above,
-                "cannot catch up: no peer has the missing slots, and the state machine has no snapshots"
-            );
+            let (lack, remedy) = match self.snapshots.lack {
+                Lack::Storage => (
+                    "the storage has no snapshot store",
+                    "implement `Storage::snapshots`, or replace this node with one on another storage",
+                ),
+                Lack::Machine => {
+                    ("the state machine has no snapshots", "implement its `snapshot` and `restore`")
+                }
+            };
+            let cause = format!("cannot catch up: no peer has the missing slots, and {lack}");
+            self.shared.problems.report(Problem::unready(NO_SNAPSHOTS, cause, remedy));
+            self.snapshots.stuck_at = Some(above);
+        }
+    }
+
+    /// Ends the problem of a replica without snapshots if a peer had the missing slots after all.
+    pub(super) fn clear_no_snapshots(&mut self, committed: Slot) {
+        if self.snapshots.stuck_at.take_if(|stuck_at| *stuck_at < committed).is_some() {
+            self.shared.problems.clear(NO_SNAPSHOTS);
         }
     }
 

@@ -141,9 +141,18 @@ fn paced_chunk_bytes(
     usize::try_from(share).unwrap_or(usize::MAX).clamp(1, chunk_bytes)
 }
 
+/// The part that is the cause if a node supports no snapshots.
+pub(super) enum Lack {
+    Storage,
+    Machine,
+}
+
 pub(super) struct Snapshots {
     /// The snapshot thread's queue; `None` if snapshots are not supported.
     pub(super) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
+    pub(super) lack: Lack,
+    /// The committed prefix at which the replica needed a snapshot that it cannot take.
+    pub(super) stuck_at: Option<Slot>,
     /// Durable full images, oldest first.
     pub(super) known: Vec<SnapshotMeta>,
     /// The newest durable shallow snapshot.
@@ -224,6 +233,8 @@ impl Snapshots {
         let on_disk = |bytes| Box::new(OnDisk::new(bytes, init.sync_permit, patience, now));
         Self {
             jobs_tx: init.jobs_tx,
+            lack: if init.lacks_store { Lack::Storage } else { Lack::Machine },
+            stuck_at: None,
             known: init.known,
             shallow: init.shallow,
             on_disk: init.state_bytes.map(on_disk),
@@ -473,6 +484,8 @@ impl Snapshots {
 /// The snapshot state found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotInit {
+    /// Whether the storage has no snapshot store.
+    pub(crate) lacks_store: bool,
     pub(crate) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
     /// Restorable full images, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::Membership;
-use paxos_core::port::{Format, Storage as _};
-use paxos_storage::Wal;
+use paxos_core::port::{Format, Storage};
 use serde::{Deserialize, Serialize};
 
 use super::GROUP_ZERO;
@@ -85,7 +84,7 @@ impl Plan {
 
 /// The first log of a cluster that starts with the data of the cluster `old`.
 pub(super) struct FirstLog<'a> {
-    pub(super) wal: &'a mut Wal,
+    pub(super) storage: &'a mut dyn Storage,
     pub(super) format: &'a Format,
     /// The directory that will hold the log.
     pub(super) home: &'a Path,
@@ -97,14 +96,14 @@ pub(super) struct FirstLog<'a> {
 impl FirstLog<'_> {
     /// Bootstraps each group with what `copy` supplies, and stores the plan. Blocks on the disk.
     pub(super) fn fill(
-        self,
+        mut self,
         layout: Layout,
         progress: &Progress,
         mut copy: impl FnMut(GroupId, &mut Bootstrapper<'_>) -> Result<(), BackupError>,
     ) -> Result<Founded, BackupError> {
         let Format { cluster, replica, .. } = *self.format;
         progress.set_step("writing group 0");
-        let founded = found(self.wal, self.old, |sink| {
+        let founded = found(self.storage, self.old, |sink| {
             if layout.has_main { copy(GROUP_ZERO, sink) } else { Ok(()) }
         })?;
         if layout.is_only_main() {
@@ -114,10 +113,10 @@ impl FirstLog<'_> {
         let formats: Vec<_> =
             layout.groups.iter().map(|spec| founder_format(cluster, spec.group, replica)).collect();
         let mut sizes = Vec::new();
-        for empty in self.wal.create_groups(&formats)? {
+        for empty in self.storage.create_groups(&formats)? {
             progress.set_step(format!("{} of {} groups are written", sizes.len(), formats.len()));
             let group = empty.format.group;
-            let filled = fill(self.wal, empty, |sink| copy(group, sink))?;
+            let filled = fill(&mut self.storage, empty, |sink| copy(group, sink))?;
             sizes.push(filled.snapshot.map_or(0, |meta| meta.bytes));
         }
 

@@ -8,15 +8,14 @@ use paxos_core::bootstrap::known_prefix;
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
 use paxos_core::port::{LoadRange, Recovered, StorageError};
 use paxos_env::fs;
-use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
 use super::GROUP_ZERO;
-use crate::operations::backup::Survey;
 use crate::operations::backup::checksums::{Checksums, Prefix, for_each_piece};
 use crate::operations::backup::recover::missing;
 use crate::operations::backup::state_damage::{StateDamage, describe_file};
 use crate::operations::backup::state_files::StoredState;
+use crate::operations::backup::stopped::StoppedLog;
 
 const LOAD_BYTES_MAX: usize = 1 << 20;
 
@@ -24,7 +23,7 @@ const LOAD_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Others {
     /// Their logs, each with the directory that holds it.
-    pub(super) logs: Vec<(Inspection, PathBuf)>,
+    pub(super) logs: Vec<(Box<dyn StoppedLog>, PathBuf)>,
     /// The result for each state directory of any survivor, so that it is read once.
     verified: BTreeMap<PathBuf, StateDamage>,
 }
@@ -32,7 +31,7 @@ pub(super) struct Others {
 /// One survivor's replica, whose log is intact.
 pub(super) struct Replica<'a> {
     host: ReplicaId,
-    pub(super) inspection: &'a mut Inspection,
+    pub(super) inspection: &'a mut dyn StoppedLog,
     pub(super) recovered: Recovered,
     pub(super) state: StoredState,
     has_state: bool,
@@ -56,11 +55,12 @@ pub(super) struct Merged<'a> {
 }
 
 pub(super) fn merge<'a>(
-    first: &'a mut Survey,
+    first: &'a mut dyn StoppedLog,
+    first_home: &Path,
     others: &'a mut Others,
     group: GroupId,
 ) -> Result<Option<Merged<'a>>, StorageError> {
-    let mut replicas = read_replicas(first, others, group)?;
+    let mut replicas = read_replicas(first, first_home, others, group)?;
     let Some((index, repairs)) = choose_state(&mut replicas) else { return Ok(None) };
     let mut base = replicas.remove(index);
 
@@ -122,13 +122,19 @@ fn choose_state(replicas: &mut [Replica<'_>]) -> Option<(usize, Vec<Repair>)> {
 }
 
 fn read_replicas<'a>(
-    first: &'a mut Survey,
+    first: &'a mut dyn StoppedLog,
+    first_home: &Path,
     others: &'a mut Others,
     group: GroupId,
 ) -> Result<Vec<Replica<'a>>, StorageError> {
     let mut replicas = Vec::new();
-    let logs = others.logs.iter_mut().map(|(inspection, home)| (inspection, &*home));
-    for (inspection, home) in [(&mut first.inspection, &first.home)].into_iter().chain(logs) {
+    let mut logs = vec![(first, first_home)];
+    for (log, home) in &mut others.logs {
+        let log: &'a mut dyn StoppedLog = log.as_mut();
+        logs.push((log, home.as_path()));
+    }
+
+    for (inspection, home) in logs {
         inspection.turn_to(GROUP_ZERO);
         let host = inspection.format().replica;
         if !inspection.turn_to(group) {
@@ -151,7 +157,7 @@ fn read_replicas<'a>(
                 true
             }
             StoredState::WithLog => true,
-            StoredState::Unmanaged => *home == first.home,
+            StoredState::Unmanaged => home == first_home,
             StoredState::Unusable(_) => false,
         };
         replicas.push(Replica { host, inspection, recovered, state, has_state, damage });

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
-use paxos_core::port::Format;
+use paxos_core::port::{Format, Storage};
 use paxos_env::fs;
 
 use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
@@ -21,7 +21,7 @@ use crate::service::error::ServiceError;
 use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::protocol::profile::{Names, Source};
-use crate::settings::Settings;
+use crate::settings::{Adapters, Settings, SettingsError};
 
 /// Fills an empty directory from a backup, as the only member of a new cluster, which peers reach
 /// at `address`. Blocks on the disk.
@@ -123,6 +123,7 @@ pub struct RestoreOrder {
     lineage: Lineage,
     /// Whether the directory had no earlier, unfinished order.
     is_first: bool,
+    adapters: Adapters,
 }
 
 impl RestoreOrder {
@@ -158,7 +159,14 @@ impl RestoreOrder {
 
         let seen = directory.lineage()?.seen;
         let lineage = Lineage { cluster: Some(cluster), seen, ..Lineage::default() };
-        Ok(Self { directory, home, format, lineage, is_first })
+        Ok(Self { directory, home, format, lineage, is_first, adapters: Adapters::default() })
+    }
+
+    /// Like [`RestoreOrder::record`], for the node with these settings. If they have a
+    /// [storage adapter](Settings::storage_adapter), the backup is restored into that.
+    pub fn record_with(settings: &Settings, address: &str) -> Result<Self, ServiceError> {
+        let dir = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
+        Ok(Self { adapters: settings.adapters.clone(), ..Self::record(dir, address)? })
     }
 
     /// Takes the order back, because it named no backup. An earlier one that is unfinished stays.
@@ -336,7 +344,7 @@ impl RestoreOrder {
         progress: &Progress,
         copy: impl FnMut(GroupId, &mut Bootstrapper<'_>) -> Result<(), BackupError>,
     ) -> Result<ClusterId, ServiceError> {
-        let Self { directory, home, format, lineage, .. } = &self;
+        let Self { directory, home, format, lineage, adapters, .. } = &self;
         let Contents { cluster: old, application, codec, layout, fingerprint } = contents;
         directory.store_lineage(&Lineage { contents: Some(fingerprint), ..lineage.clone() })?;
 
@@ -348,11 +356,17 @@ impl RestoreOrder {
             ..Record::default().unstarted(format.cluster, source)
         };
 
-        directory.create_replica(format, &record, Settings::default().wal, |wal| {
-            let log = FirstLog { wal, format, home, old, old_plan: None };
-            let filled = log.fill(layout, progress, copy);
-            filled.map(drop).map_err(|error| directory.failed(&error))
-        })?;
+        let group_count = 1 + layout.groups.len();
+        let fill = |storage: &mut dyn Storage| {
+            FirstLog { storage, format, home, old, old_plan: None }.fill(layout, progress, copy)
+        };
+        if adapters.storage.is_some() {
+            directory.restore_into_adapter(adapters, format, &record, group_count, fill)?;
+        } else {
+            directory.create_replica(format, &record, Settings::default().wal, |wal| {
+                fill(wal).map(drop).map_err(|error| directory.failed(&error))
+            })?;
+        }
         directory.withdraw_restore_order()?;
         Ok(format.cluster)
     }

@@ -8,7 +8,6 @@ use paxos_core::port::Recovered;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 use paxos_storage::MemoryStorage;
-use paxos_storage::inspect::Inspection;
 
 use super::layout::founder_format;
 use super::{GROUP_ZERO, text};
@@ -16,7 +15,7 @@ use crate::low_level::memory_transport::MemoryNetwork;
 use crate::operations::backup::BackupError;
 use crate::operations::backup::bootstrap::found;
 use crate::operations::backup::sink::Sink;
-use crate::operations::backup::stopped::{Extent, copy_directory};
+use crate::operations::backup::stopped::{Extent, StoppedLog, copy_directory};
 use crate::runtime::snapshot::image::HeadReader;
 use crate::service::groups::launch::Launch;
 use crate::service::groups::{Catalog, EmbeddedCatalog, Kinds};
@@ -27,7 +26,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reads the catalog that shares its log with a main group.
 pub(super) fn read_embedded(
-    inspection: &mut Inspection,
+    inspection: &mut dyn StoppedLog,
     recovered: &Recovered,
 ) -> Result<Catalog, String> {
     let catalog = EmbeddedCatalog::new(recovered.format.cluster);
@@ -41,7 +40,7 @@ pub(super) fn read_embedded(
 /// Reads the catalog that is group 0's state machine, and that group's level, by replaying the
 /// group on a host in memory.
 pub(super) async fn read_dedicated(
-    inspection: &mut Inspection,
+    inspection: &mut dyn StoppedLog,
     recovered: &Recovered,
 ) -> Result<(Catalog, u32), String> {
     let old = recovered.format.cluster;

@@ -2,11 +2,12 @@
 //! survivors. Rule B11.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use paxos_core::bootstrap::{known_prefix, salvage};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
-use paxos_core::port::StorageError;
+use paxos_core::port::{Format, Recovered, Storage, StorageError};
 use paxos_storage::WalOptions;
 use paxos_storage::inspect::Inspection;
 
@@ -15,12 +16,14 @@ use super::merge::{Merged, Others, Replica, merge};
 use super::{GROUP_ZERO, stored_catalog};
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::error::failed;
-use crate::operations::backup::recover::survey_log;
+use crate::operations::backup::recover::{successor_format, survey_log, voters};
 use crate::operations::backup::state_files::replica_dir;
-use crate::operations::backup::stopped::{Extent, copy_directory};
+use crate::operations::backup::stopped::{Extent, StoppedLog, copy_directory};
 use crate::operations::backup::{Progress, Recovery, RecoveryError, Survey};
+use crate::service::directory::adapter_log::AdapterLog;
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::groups::{Catalog, RestoreStep};
+use crate::settings::{Adapters, Settings, SettingsError};
 
 /// What the survivors hold of one group.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -45,13 +48,33 @@ pub struct SurvivingGroup {
 /// Every method blocks on the disk, so a runtime with other tasks must not call it.
 #[derive(Debug)]
 pub struct Survivors {
-    directory: Directory,
-    first: Survey,
+    directory: Arc<Directory>,
+    first: First,
+    /// The directory that holds the first survivor's log.
+    home: PathBuf,
+    /// The first survivor's replica of group 0.
+    main: Box<Recovered>,
     others: Others,
     /// The plan of the restore or the recovery that created the cluster, and the survivor that has it.
     old_plan: Option<(Plan, ReplicaId)>,
     layout: Layout,
     groups: Vec<SurvivingGroup>,
+}
+
+/// The log of the survivor that founds the new cluster.
+#[derive(Debug)]
+enum First {
+    BuiltIn(Box<Survey>),
+    Adapter(Box<AdapterLog>, Adapters),
+}
+
+impl First {
+    fn log(&mut self) -> &mut dyn StoppedLog {
+        match self {
+            Self::BuiltIn(survey) => &mut survey.inspection,
+            Self::Adapter(log, _) => &mut **log,
+        }
+    }
 }
 
 fn refusal(reason: impl ToString) -> RecoveryError {
@@ -93,7 +116,7 @@ impl Survivors {
         others: &[PathBuf],
         progress: &Progress,
     ) -> Result<Self, RecoveryError> {
-        let survivors = Self::open(dir, others, progress)?;
+        let survivors = Self::open(dir, others, &Adapters::default(), progress)?;
         if survivors.layout.has_main {
             return survivors
                 .with_plan()
@@ -111,17 +134,41 @@ impl Survivors {
         others: &[PathBuf],
         progress: &Progress,
     ) -> Result<Self, RecoveryError> {
-        Self::open(dir, others, progress)?.with_plan().await
+        Self::open(dir, others, &Adapters::default(), progress)?.with_plan().await
     }
 
-    fn open(dir: &Path, others: &[PathBuf], progress: &Progress) -> Result<Self, RecoveryError> {
+    /// Like [`Survivors::inspect_async`], for the node with these settings. It also reads survivors
+    /// whose log is in their [storage adapter](Settings::storage_adapter).
+    ///
+    /// Reading such a storage counts as a start: it begins an incarnation, and fails if the node
+    /// would refuse the storage. The node can still return to its old cluster.
+    pub async fn inspect_with(
+        settings: &Settings,
+        others: &[PathBuf],
+        progress: &Progress,
+    ) -> Result<Self, RecoveryError> {
+        let dir = settings.dir.as_deref().ok_or_else(|| refusal(SettingsError::missing("dir")))?;
+        Self::open(dir, others, &settings.adapters, progress)?.with_plan().await
+    }
+
+    fn open(
+        dir: &Path,
+        others: &[PathBuf],
+        adapters: &Adapters,
+        progress: &Progress,
+    ) -> Result<Self, RecoveryError> {
         progress.set_step(format!("reading {}", dir.display()));
         let directory = lock(dir)?;
         let record = directory.record().map_err(refusal)?.unwrap_or_default();
-        let first = survey_log(&directory.log())?;
+        let home = std::path::absolute(dir.join(REPLICA)).map_err(failed("cannot resolve", dir))?;
+        let mut first = match AdapterLog::open(&directory, adapters).map_err(refusal)? {
+            Some(log) => First::Adapter(Box::new(log), adapters.clone()),
+            None => First::BuiltIn(Box::new(survey_log(&directory.log())?)),
+        };
 
-        let cluster = first.facts().cluster;
-        let mut old_plan = read_plan(&directory, cluster).map(|plan| (plan, first.facts().replica));
+        let main = Box::new(first.log().recovered()?);
+        let Format { cluster, replica, .. } = main.format;
+        let mut old_plan = read_plan(&directory, cluster).map(|plan| (plan, replica));
         if old_plan.as_ref().is_some_and(|(plan, _)| !plan.has_begun) {
             return Err(restored_already(dir));
         }
@@ -130,7 +177,11 @@ impl Survivors {
         for other in others {
             progress.set_step(format!("reading {}", other.display()));
             let other_directory = lock(other)?;
-            let inspection = Inspection::open(other_directory.log())?;
+            let adapter_log = AdapterLog::open(&other_directory, adapters).map_err(refusal)?;
+            let inspection: Box<dyn StoppedLog> = match adapter_log {
+                Some(log) => Box::new(log),
+                None => Box::new(Inspection::open(other_directory.log())?),
+            };
             if inspection.format().cluster != cluster {
                 return Err(refusal(format!("{} is not of cluster {cluster}", other.display())));
             }
@@ -142,7 +193,16 @@ impl Survivors {
 
         progress.set_step("reading the groups, and verifying their files");
         let layout = Layout { has_main: !record.is_host, ..Layout::default() };
-        Ok(Self { directory, first, others: opened, old_plan, layout, groups: Vec::new() })
+        Ok(Self {
+            directory,
+            first,
+            home,
+            main,
+            others: opened,
+            old_plan,
+            layout,
+            groups: Vec::new(),
+        })
     }
 
     async fn with_plan(mut self) -> Result<Self, RecoveryError> {
@@ -165,8 +225,7 @@ impl Survivors {
             ));
         };
 
-        let facts = self.first.facts();
-        if facts.replica == *founder && facts.voters == [*founder] {
+        if self.main.format.replica == *founder && voters(&self.main) == [*founder] {
             return Err(restored_already(self.directory.path()));
         }
         if layout.has_dump {
@@ -187,7 +246,7 @@ impl Survivors {
     }
 
     async fn read_catalog(&mut self) -> Result<Catalog, RecoveryError> {
-        let merged = merge(&mut self.first, &mut self.others, GROUP_ZERO)?;
+        let merged = merge(self.first.log(), &self.home, &mut self.others, GROUP_ZERO)?;
         let Merged { base: Replica { inspection, recovered, .. }, .. } =
             merged.ok_or_else(|| refusal("no survivor has an intact group 0; restore a backup"))?;
 
@@ -204,7 +263,7 @@ impl Survivors {
 
     /// Describes each group, and gives an empty successor to those without a survivor.
     fn plan(&mut self, catalog: &Catalog) -> Result<(), RecoveryError> {
-        self.describe(GROUP_ZERO, self.first.facts().voters.clone())?;
+        self.describe(GROUP_ZERO, voters(&self.main))?;
         self.layout.retired = catalog.retired_ids();
 
         let mut unused_ids = catalog.unused_ids();
@@ -223,7 +282,7 @@ impl Survivors {
         group: GroupId,
         voters: Vec<ReplicaId>,
     ) -> Result<&SurvivingGroup, RecoveryError> {
-        let merged = merge(&mut self.first, &mut self.others, group)?;
+        let merged = merge(self.first.log(), &self.home, &mut self.others, group)?;
         let recovered = merged.as_ref().map(|merged| &merged.base.recovered);
         let committed = recovered.map_or(Slot::ZERO, known_prefix);
         let last = recovered.and_then(|recovered| salvage(recovered).pop());
@@ -236,7 +295,8 @@ impl Survivors {
     }
 
     /// Like [`Survey::recover`], with the data of all survivors and all groups. The other
-    /// directories are not changed.
+    /// directories are not changed. A node with a storage adapter gets a new storage from it, and
+    /// ignores `options`.
     ///
     /// # Errors
     ///
@@ -247,7 +307,7 @@ impl Survivors {
         allow_empty: bool,
         progress: &Progress,
     ) -> Result<Recovery, RecoveryError> {
-        let Self { directory, first, mut others, layout, groups, .. } = self;
+        let Self { directory, first, home, main, mut others, layout, groups, .. } = self;
         let mut lost = groups.iter().filter(|group| group.survivors.is_empty());
         if !allow_empty && let Some(SurvivingGroup { group, .. }) = lost.next() {
             return Err(refusal(format!(
@@ -257,15 +317,16 @@ impl Survivors {
             )));
         }
 
-        let home = &directory.path().join(REPLICA);
-        let old = first.facts().cluster;
+        let home = home.as_path();
+        let old = main.format.cluster;
         let old_plan = read_plan(&directory, old);
-        first.recover_with(options, |first, wal, format| {
-            let log = FirstLog { wal, format, home, old, old_plan };
+        let group_count = 1 + layout.groups.len();
+        let fill = |first: &mut dyn StoppedLog, storage: &mut dyn Storage, format: &Format| {
+            let log = FirstLog { storage, format, home, old, old_plan };
             log.fill(layout, progress, |group, sink| {
                 // The id of an empty successor may be that of an unfinished one (rule B5).
                 let is_listed = groups.binary_search_by_key(&group, |listed| listed.group).is_ok();
-                let merged = merge(first, &mut others, group)?.filter(|_| is_listed);
+                let merged = merge(first, home, &mut others, group)?.filter(|_| is_listed);
                 let Some(Merged { base, repairs, .. }) = merged else { return Ok(()) };
 
                 let owner = NodeIdentity { group, ..NodeIdentity::of(format) };
@@ -278,13 +339,27 @@ impl Survivors {
                 }
                 copy_directory(base.inspection, &base.recovered, Extent::Survivor, sink)
             })
-        })
+        };
+
+        match first {
+            First::BuiltIn(survey) => survey.recover_with(options, |survey, wal, format| {
+                fill(&mut survey.inspection, wal, format)
+            }),
+            First::Adapter(mut log, adapters) => {
+                let format = successor_format(&main)?;
+                directory
+                    .recover_into_adapter(&adapters, &format, group_count, |storage| {
+                        fill(&mut *log, storage, &format)
+                    })
+                    .map_err(refusal)
+            }
+        }
     }
 }
 
-fn lock(dir: &Path) -> Result<Directory, RecoveryError> {
+fn lock(dir: &Path) -> Result<Arc<Directory>, RecoveryError> {
     if !Directory::holds_replica(dir) {
         return Err(refusal(format!("{} is not the directory of a node", dir.display())));
     }
-    Directory::lock(dir).map_err(refusal)
+    Directory::lock(dir).map(Arc::new).map_err(refusal)
 }

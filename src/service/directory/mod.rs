@@ -19,7 +19,9 @@
 //! - A replica never runs from `pending`. One rename makes it `replica`, so a key is in `pending`
 //!   only if no replica has run with it, and deleting `replica` deletes the key too (rule J4).
 
+pub(super) mod adapter_log;
 pub(super) mod credentials;
+mod held_groups;
 pub(super) mod lineage_store;
 pub(super) mod opened;
 pub(super) mod state_dir;
@@ -43,6 +45,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::backup::state_files::delete;
+use crate::service::directory::held_groups::HeldGroups;
 use crate::service::directory::transport_change::TransportChange;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
@@ -127,6 +130,24 @@ pub(crate) struct AdapterRecord {
     pub(crate) incarnation: Option<u64>,
     /// Whether the adapter has once presented an old copy of the data.
     pub(crate) is_outdated: bool,
+    /// The cluster of a recovery that has begun, and has not taken effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovering_to: Option<ClusterId>,
+    /// Empty if release 0.1.5 or an earlier one wrote the record.
+    #[serde(default)]
+    pub(crate) groups: HeldGroups,
+}
+
+impl AdapterRecord {
+    fn new(format: &Format) -> Self {
+        Self {
+            format: format.clone(),
+            incarnation: None,
+            is_outdated: false,
+            recovering_to: None,
+            groups: HeldGroups::default(),
+        }
+    }
 }
 
 /// Enough to authenticate again. Never the secret.
@@ -218,7 +239,12 @@ impl Directory {
     }
 
     /// Returns the directory for a storage adapter's files, creating it if it is missing.
-    fn adapter_dir(&self) -> Result<PathBuf, ServiceError> {
+    fn adapter_dir(&self, cluster: ClusterId) -> Result<PathBuf, ServiceError> {
+        let recovered = self.recovered_adapter_dir(cluster);
+        if fs::exists(&recovered).map_err(|error| self.failed(&error))? {
+            return Ok(recovered);
+        }
+
         let dir = self.path.join(REPLICA).join(ADAPTER_DIR);
         create_durably(&dir).map_err(|error| self.failed(&error))?;
         Ok(dir)
@@ -303,8 +329,7 @@ impl Directory {
         format: &Format,
         record: &Record,
     ) -> Result<(), ServiceError> {
-        let adapter =
-            AdapterRecord { format: format.clone(), incarnation: None, is_outdated: false };
+        let adapter = AdapterRecord::new(format);
         self.create_with(record, |pending| {
             write_json(pending, ADAPTER_RECORD, &adapter).map_err(|error| self.failed(&error))
         })
@@ -317,9 +342,11 @@ impl Directory {
     ) -> Result<(), ServiceError> {
         let pending = self.path.join(PENDING);
         // An interrupted attempt may have left either kind of storage.
-        for removed in
-            [fs::remove_dir_all(pending.join(LOG)), fs::remove_file(pending.join(ADAPTER_RECORD))]
-        {
+        for removed in [
+            fs::remove_dir_all(pending.join(LOG)),
+            fs::remove_dir_all(pending.join(ADAPTER_DIR)),
+            fs::remove_file(pending.join(ADAPTER_RECORD)),
+        ] {
             match removed {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(self.failed(&error));

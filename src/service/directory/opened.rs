@@ -145,8 +145,19 @@ pub(crate) fn read_replica(
 
 /// Reports a recovery that ended before it replaced the log, which is therefore still intact.
 fn interrupted_recovery(directory: &Directory) -> Option<Problem> {
-    let unfinished = unfinished_log(&directory.log())?;
     let cause = "a recovery of this directory was interrupted, so it is still in its old cluster";
+    if let Ok(Some(record)) = directory.adapter_record() {
+        let unfinished = directory.recovered_adapter_dir(record.recovering_to?);
+        let remedy = format!(
+            "stop this node and run its program's recovery again. If that is no longer needed, \
+             delete the unused copy {} and restart",
+            unfinished.display()
+        );
+        let is_left = paxos_env::fs::is_present(&unfinished);
+        return is_left.then(|| Problem::warning("recovery_interrupted", cause, remedy));
+    }
+
+    let unfinished = unfinished_log(&directory.log())?;
     let remedy = format!(
         "stop this node and run `paxosctl recover` again. If that is no longer needed, delete the \
          unused copy {} and restart",

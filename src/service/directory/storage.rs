@@ -7,6 +7,7 @@
 //!
 //! - A replica runs only on a storage whose incarnation succeeds the recorded one, so it never votes
 //!   after its storage was emptied (rule J4).
+//! - No replica runs on a storage that lacks a recorded group.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -23,7 +24,7 @@ use paxos_storage::scrub::Scrubber;
 use crate::service::blocking::blocking;
 use crate::service::directory::{AdapterRecord, Directory, Record};
 use crate::service::error::ServiceError;
-use crate::settings::Settings;
+use crate::settings::{Adapters, Settings};
 use crate::types::error::StartError;
 
 const REPLACE: &str = "move the directory away while a majority of the nodes is running, and this \
@@ -62,22 +63,36 @@ pub(crate) async fn open(
     needs_groups: bool,
 ) -> Result<(Box<dyn Storage>, Option<Scrubber>), ServiceError> {
     let directory = Arc::clone(directory);
-    let adapter = settings.adapters.storage.clone();
+    let adapters = settings.adapters.clone();
     let options = settings.wal.clone();
     let format = format.clone();
 
     blocking(move || -> Result<(Box<dyn Storage>, _), _> {
-        let Some((open, record)) = adapter.zip(directory.adapter_record()?) else {
-            let wal = Wal::open(directory.log(), &format, options);
-            let (storage, scrubber) = Scrubber::attach(wal.map_err(StartError::Storage)?);
-            return Ok((storage, Some(scrubber)));
-        };
+        if let Some(storage) = open_adapter(&directory, &adapters, needs_groups)? {
+            return Ok((storage, None));
+        }
 
-        let storage = (open.0)(&directory.adapter_dir()?, &format).map_err(StartError::Storage)?;
-        let directory = Arc::downgrade(&directory);
-        Ok((Box::new(CheckedStorage { storage, record, needs_groups, directory }), None))
+        let wal = Wal::open(directory.log(), &format, options);
+        let (storage, scrubber) = Scrubber::attach(wal.map_err(StartError::Storage)?);
+        Ok((storage, Some(scrubber)))
     })
     .await
+}
+
+/// Returns `None` unless both the directory and the program have an adapter. Blocks on the disk.
+pub(super) fn open_adapter(
+    directory: &Arc<Directory>,
+    adapters: &Adapters,
+    needs_groups: bool,
+) -> Result<Option<Box<dyn Storage>>, ServiceError> {
+    let Some((open, record)) = adapters.storage.as_ref().zip(directory.adapter_record()?) else {
+        return Ok(None);
+    };
+
+    let dir = directory.adapter_dir(record.format.cluster)?;
+    let storage = (open.0)(&dir, &record.format).map_err(StartError::Storage)?;
+    let directory = Arc::downgrade(directory);
+    Ok(Some(Box::new(CheckedStorage { storage, record, needs_groups, directory })))
 }
 
 /// An adapter whose recovery is checked against the directory.
@@ -118,8 +133,23 @@ impl CheckedStorage {
             )));
         }
 
+        let formats: Vec<_> = groups.iter().map(|recovered| &recovered.format).collect();
+        if let Err(group) = self.record.groups.confirm(&formats, |id| self.storage.is_retired(id)) {
+            return Err(directory.failed(&format!(
+                "the storage adapter has forgotten {group}, in which this node may have voted. \
+                 Check the adapter with the storage suite. If the data is gone, {REPLACE}"
+            )));
+        }
+
         self.record.incarnation = Some(incarnation.bits());
         directory.update_adapter_record(&self.record)
+    }
+
+    fn save_groups(&self) -> std::io::Result<()> {
+        let directory = self.directory.upgrade();
+        let directory = directory.ok_or_else(|| std::io::Error::other("the node has stopped"))?;
+        let saved = directory.update_adapter_record(&self.record);
+        saved.map_err(|error| std::io::Error::other(error.to_string()))
     }
 }
 
@@ -176,10 +206,17 @@ impl Storage for CheckedStorage {
     }
 
     fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
-        self.storage.create_groups(formats)
+        let created = self.storage.create_groups(formats)?;
+        self.record.groups.add(formats);
+        let what = "cannot record the new groups".to_owned();
+        self.save_groups().map_err(|source| StorageError::Io { what, source })?;
+        Ok(created)
     }
 
     fn retire_groups(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {
+        self.record.groups.allow_retirement(groups);
+        // The adapter is unchanged, so the node can go on.
+        self.save_groups().map_err(|error| StorageError::Mismatch { what: error.to_string() })?;
         self.storage.retire_groups(groups)
     }
 

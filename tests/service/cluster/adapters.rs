@@ -12,10 +12,10 @@ use paxos::memory::{MemoryNetwork, MemoryTransport};
 use paxos::service::{Opener, open};
 use paxos::settings::Settings;
 use paxos_core::durable::{Durable, WriteBatch};
-use paxos_core::ids::{Incarnation, ReplicaId};
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::Member;
 use paxos_core::port::{
-    Blocking, DiskSpace, Frame, LoadRange, Loaded, Recovered, Sent, Storage, StorageError,
+    Blocking, DiskSpace, Format, Frame, LoadRange, Loaded, Recovered, Sent, Storage, StorageError,
     Transport, TransportCounters, TransportEvent,
 };
 use paxos_env::fs;
@@ -23,7 +23,7 @@ use paxos_storage::Wal;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use crate::support::groups::{add, create, kinds};
+use crate::support::groups::{add, create, kinds, total};
 use crate::support::nodes::{Site, Words, alone, connected, has_voters, say, start_ready};
 use crate::support::simulation::simulate;
 
@@ -185,6 +185,135 @@ async fn storage_that_is_empty_foreign_or_an_old_copy_is_refused() {
     for _ in 0..5 {
         is_refused(settings("copy"), "may have forgotten votes").await;
     }
+}
+
+#[test]
+fn node_that_needs_a_snapshot_names_its_storage_as_the_cause() {
+    simulate(async {
+        let site = Site::new().await;
+        let first = alone(site.listing(0, &[0])).await;
+        say(&first, "first").await;
+        first.node().unwrap().snapshot().await.unwrap();
+        first.node().unwrap().trim(None).await.unwrap();
+
+        let settings = stored_at("log", site.listing(1, &[0, 1]));
+        let joiner = open(settings, Words::default()).await.unwrap();
+        let is_named = || joiner.health().to_string().contains("the storage has no snapshot store");
+        eventually("the cause", async || is_named().then_some(())).await;
+    });
+}
+
+#[test]
+fn recovery_merges_survivors_on_either_kind_of_storage() {
+    for adapted in [0, 1] {
+        simulate(async move {
+            let site = Site::new().await;
+            let with_adapter = |node| stored_at("log", site.settings(node));
+            let settings =
+                |node| if node == adapted { with_adapter(node) } else { site.settings(node) };
+            let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
+            say(&nodes[0], "first").await;
+            nodes[0].shutdown().await.unwrap();
+            assert_eq!(say(&nodes[1], "first").await, 2);
+            site.wipe(2, &nodes[2]).await;
+            nodes[1].shutdown().await.unwrap();
+
+            let progress = paxos::backup::Progress::default();
+            let own = with_adapter(0);
+            let others = [site.dir(1)];
+            let inspecting = paxos::service::Survivors::inspect_with(&own, &others, &progress);
+            inspecting.await.unwrap().recover(own.wal.clone(), false, &progress).unwrap();
+
+            fs::remove_dir_all(site.dir(1)).unwrap();
+            let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
+            assert_eq!(say(&nodes[2], "first").await, 3);
+        });
+    }
+}
+
+#[tokio::test]
+async fn paxosctl_says_that_the_log_is_in_a_storage_adapter() {
+    let site = Site::new().await;
+    alone(stored_at("log", site.listing(0, &[0]))).await.shutdown().await.unwrap();
+
+    let operator = crate::support::operator::Operator(site.scratch.path());
+    for line in
+        ["recover 0", "recover 0/replica/storage", "log inspect 0", "export 0 file", "dump 0"]
+    {
+        operator.refuses(line, "keeps its log in a storage adapter").await;
+    }
+    operator.refuses("recover .", "never formatted").await;
+}
+
+/// A log whose recovery omits a group, if one is given.
+struct Forgetful(Wal, Option<GroupId>);
+
+impl Storage for Forgetful {
+    fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
+        let mut groups = self.0.recover(nonce)?;
+        groups.retain(|recovered| Some(recovered.format.group) != self.1);
+        Ok(groups)
+    }
+
+    fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
+        self.0.persist(batches)
+    }
+
+    fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
+        self.0.load(range)
+    }
+
+    fn room(&self) -> DiskSpace {
+        self.0.room()
+    }
+
+    fn blocking(&self) -> Blocking {
+        Blocking::Device
+    }
+
+    fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        self.0.create_groups(formats)
+    }
+}
+
+#[test]
+fn host_does_not_start_while_its_storage_has_forgotten_a_group() {
+    simulate(async {
+        let site = Site::new().await;
+        let start_host = async |forgotten: Option<GroupId>| {
+            let settings = site.listing(0, &[0]);
+            let options = settings.wal.clone();
+            let settings = settings.storage_adapter(move |dir, format| {
+                Wal::open_or_format(dir, format, options.clone())
+                    .map(|wal| Forgetful(wal, forgotten))
+            });
+            let host = Opener::new(settings).kinds(kinds()).host().await?;
+            let ready = timeout(PATIENCE, host.ready()).await.unwrap();
+            ready.map(|()| host)
+        };
+        let host = start_host(None).await.unwrap();
+        create(&host, [7], "sum").await;
+        let sum = add(&host, 7, 1).await;
+        host.shutdown().await.unwrap();
+
+        for _ in 0..2 {
+            for _ in 0..2 {
+                let error = start_host(Some(GroupId::new(7))).await.map(drop).unwrap_err();
+                assert!(error.to_string().contains("has forgotten group 7"), "{error}");
+            }
+
+            // An earlier release leaves the group unrecorded, as does a crash during its creation.
+            let path = site.dir(0).join("replica/storage.json");
+            let mut record: serde_json::Value =
+                serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+            record.as_object_mut().unwrap().remove("groups").unwrap();
+            fs::write(&path, record.to_string()).unwrap();
+
+            let host = start_host(None).await.unwrap();
+            assert_eq!(total(&host, 7).await, sum);
+            host.shutdown().await.unwrap();
+        }
+    });
 }
 
 #[test]

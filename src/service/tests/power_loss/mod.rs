@@ -1,5 +1,6 @@
 //! Kills and power losses between any two file operations on a node's directory.
 
+mod adapter_tests;
 mod directory_tests;
 mod procedure_tests;
 

@@ -25,15 +25,15 @@ use crate::service::{AppNode, Opener, Survivors, restore, restore_stored};
 use crate::settings::{Secret, Settings};
 use crate::sim::cluster::world::World;
 
-const ADDRESS: &str = "127.0.0.1:7000";
+pub(super) const ADDRESS: &str = "127.0.0.1:7000";
 const EXPORT: &str = "/var/export";
-const BACKUPS: &str = "/var/backups";
+pub(super) const BACKUPS: &str = "/var/backups";
 const LOG: &str = "replica/data";
 const PLAN: &str = "replica/restore/plan.json";
 /// On a disk of this size, a restore makes segments of 1 MiB.
 const DISK_BYTES: u64 = 32 << 20;
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+pub(super) type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// A stopped node with a snapshot and a later write, and its export.
 static ONE_GROUP: LazyLock<SimFs> = LazyLock::new(|| {
@@ -47,7 +47,7 @@ static ONE_GROUP: LazyLock<SimFs> = LazyLock::new(|| {
 });
 
 /// That node with a second group, and the backup of both.
-static TWO_GROUPS: LazyLock<SimFs> = LazyLock::new(|| {
+pub(super) static TWO_GROUPS: LazyLock<SimFs> = LazyLock::new(|| {
     run_node(&ONE_GROUP, async |node| {
         create(&node.host(), [7], "sum").await;
         add(&node.host(), 7, 1).await;
@@ -58,7 +58,7 @@ static TWO_GROUPS: LazyLock<SimFs> = LazyLock::new(|| {
     })
 });
 
-fn settings() -> Settings {
+pub(super) fn settings() -> Settings {
     let secret: Secret = "the secret of a cluster that is only simulated".parse().unwrap();
     let mut settings = Settings::new(DIR, [ADDRESS], secret);
     settings.wal.segment_bytes = SEGMENT_BYTES_MIN;
@@ -67,12 +67,20 @@ fn settings() -> Settings {
 
 /// Runs a node on a copy of `disk` until `script` ends, and returns that copy.
 fn run_node(disk: &SimFs, script: impl AsyncFnOnce(&AppNode<Words>)) -> SimFs {
+    run_node_with(settings(), disk, script)
+}
+
+pub(super) fn run_node_with(
+    settings: Settings,
+    disk: &SimFs,
+    script: impl AsyncFnOnce(&AppNode<Words>),
+) -> SimFs {
     let world = World::new(1);
     let copy = world.main_process().machine().disk();
     disk.copy_tree("/var", &copy, "/var").unwrap();
 
     let run = async {
-        let node = Opener::new(settings()).kinds(kinds()).app(Words::default()).await.unwrap();
+        let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
         ready(&node).await;
         script(&node).await;
         node.shutdown().await.unwrap();
@@ -162,7 +170,7 @@ fn check_interruptions(disk: &SimFs, command: fn() -> Outcome<()>, remedy: &str)
     })
 }
 
-fn without_node(disk: &SimFs) -> SimFs {
+pub(super) fn without_node(disk: &SimFs) -> SimFs {
     let disk = disk.fork();
     disk.remove_tree(DIR);
     disk
@@ -202,7 +210,7 @@ fn recover_groups() -> Outcome<()> {
     Ok(())
 }
 
-async fn assert_has_both_groups(node: &AppNode<Words>) {
+pub(super) async fn assert_has_both_groups(node: &AppNode<Words>) {
     assert_eq!(count(node, "second").await, 1);
     assert_eq!(total(&node.host(), 7).await, 8);
 }

@@ -1,0 +1,163 @@
+//! Like `procedure_tests`, for a node whose log is in a storage adapter.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use futures::FutureExt as _;
+use paxos_core::ids::{ClusterId, GroupId, Slot};
+use paxos_env::fs;
+use paxos_storage::Wal;
+use paxos_storage::sim::SimFs;
+use testkit::PATIENCE;
+use tokio::time::timeout;
+
+use super::procedure_tests::{
+    self, ADDRESS, BACKUPS, Outcome, TWO_GROUPS, assert_has_both_groups, run_node_with,
+    without_node,
+};
+use super::{interrupt_everywhere, lose_unsynced, on, path};
+use crate::operations::backup::Progress;
+use crate::operations::backup::stopped::StoppedLog as _;
+use crate::operations::backup_store::BackupOptions;
+use crate::service::directory::adapter_log::AdapterLog;
+use crate::service::directory::opened::{GroupSupport, open_directory};
+use crate::service::{RestoreOrder, Survivors};
+use crate::settings::Settings;
+use crate::sim::cluster::world::World;
+
+/// A stopped node with two groups in its adapter.
+static SURVIVOR: LazyLock<SimFs> = LazyLock::new(|| {
+    let disk = without_node(&TWO_GROUPS);
+    in_process(|| on(&disk, restore)).unwrap();
+    run_node_with(settings(), &disk, assert_has_both_groups)
+});
+
+fn in_process<T>(action: impl FnOnce() -> T) -> T {
+    let world = World::new(2);
+    world.main_process().enter(action)
+}
+
+fn settings() -> Settings {
+    let settings = procedure_tests::settings();
+    let options = settings.wal.clone();
+    settings.storage_adapter(move |dir, format| Wal::open_or_format(dir, format, options.clone()))
+}
+
+fn restore() -> Outcome<()> {
+    let options = BackupOptions::default();
+    let progress = Progress::default();
+    let order = RestoreOrder::record_with(&settings(), ADDRESS)?;
+    let restoring = Box::pin(order.restore_url(BACKUPS, &options, None, &progress));
+
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    // A dead process would keep retrying.
+    runtime.block_on(async { timeout(PATIENCE, restoring).await })??;
+    Ok(())
+}
+
+fn recover_with(settings: &Settings) -> Outcome<()> {
+    let progress = Progress::default();
+    let survivors = Survivors::inspect_with(settings, &[], &progress).now_or_never().unwrap()?;
+    survivors.recover(settings.wal.clone(), false, &progress)?;
+    Ok(())
+}
+
+/// What a node would start with, apart from its random ids.
+#[derive(Debug, Eq, PartialEq)]
+enum Start {
+    Empty,
+    OldCluster(Vec<Slot>),
+    NewCluster { committed: Vec<Slot>, storages: usize },
+}
+
+fn read_start(old: ClusterId) -> Outcome<Start> {
+    let (opened, _) = open_directory(&settings(), GroupSupport::MainAndCreated)?;
+    let Some(format) = &opened.format else { return Ok(Start::Empty) };
+    let mut log = AdapterLog::open(&opened.directory, &settings().adapters)?.unwrap();
+    let mut committed = Vec::new();
+    for group in [0, 7].map(GroupId::new) {
+        assert!(log.turn_to(group));
+        committed.push(log.recovered()?.committed);
+    }
+
+    let entries = fs::read_dir(path("replica"))?.flatten();
+    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("storage"));
+    let storages = named.filter(|entry| fs::is_dir(entry.path())).count();
+    assert_eq!(opened.interrupted_recovery.is_some(), format.cluster == old && storages > 1);
+    if format.cluster == old {
+        return Ok(Start::OldCluster(committed));
+    }
+
+    assert!(opened.lineage.order_for(old).is_some());
+    Ok(Start::NewCluster { committed, storages })
+}
+
+fn cluster_of(disk: &SimFs, log: &str) -> ClusterId {
+    on(&disk.fork(), || Wal::format_of(path(log))).unwrap().cluster
+}
+
+fn check_interruptions(disk: &SimFs, old: ClusterId, command: fn() -> Outcome<()>) {
+    let start = |disk: &SimFs| on(&disk.snapshot(), || read_start(old));
+    let completed = disk.fork();
+
+    in_process(|| {
+        on(&completed, command).unwrap();
+        lose_unsynced(&completed);
+        let before = start(disk).unwrap();
+        let after = start(&completed).unwrap();
+        assert!(matches!(after, Start::NewCluster { .. }), "{after:?}");
+
+        let check = |disk: &SimFs, case: &str| {
+            match start(disk) {
+                Ok(found) if found == after => return,
+                Ok(found) => assert_eq!(found, before, "{case}"),
+                Err(error) => {
+                    assert!(error.to_string().contains("repeat the restore"), "{case}: {error}")
+                }
+            }
+
+            on(disk, command).expect(case);
+            lose_unsynced(disk);
+            assert_eq!(start(disk).expect(case), after, "{case}");
+        };
+        interrupt_everywhere(disk, || drop(command()), check);
+    });
+    run_node_with(settings(), &completed, assert_has_both_groups);
+}
+
+#[test]
+fn repeat_completes_a_restore_into_an_adapter() {
+    let old = cluster_of(&TWO_GROUPS, "replica/data");
+    check_interruptions(&without_node(&TWO_GROUPS), old, restore);
+}
+
+#[test]
+fn repeat_completes_the_recovery_of_an_adapter() {
+    let old = cluster_of(&SURVIVOR, "replica/storage");
+    check_interruptions(&SURVIVOR, old, || recover_with(&settings()));
+}
+
+#[test]
+fn storage_that_is_emptied_after_its_restore_is_refused() {
+    let disk = without_node(&TWO_GROUPS);
+    in_process(|| {
+        on(&disk, restore).unwrap();
+        disk.remove_tree(path("replica/storage"));
+        let error = on(&disk, || recover_with(&settings())).unwrap_err();
+        assert!(error.to_string().contains("may have forgotten votes"), "{error}");
+    });
+}
+
+#[test]
+fn recovery_keeps_the_data_of_an_adapter_that_opens_the_old_storage_again() {
+    let fixed = settings().storage_adapter(|_: &Path, _| {
+        let log = path("replica/storage");
+        Wal::open(&log, &Wal::format_of(&log)?, settings().wal)
+    });
+
+    let disk = SURVIVOR.fork();
+    let error = in_process(|| on(&disk, || recover_with(&fixed))).unwrap_err();
+    assert!(error.to_string().contains("needs an empty place"), "{error}");
+    run_node_with(fixed, &disk, assert_has_both_groups);
+}

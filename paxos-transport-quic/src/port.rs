@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - It listens only on the configured carriers.
+//! - Two ports with a custom carrier never fall back to TCP between them.
 //! - Once [`Port::close`] returns, its listeners are closed and it dials nothing.
 //! - Handshakes are limited in time and in number.
 
@@ -38,6 +39,8 @@ pub(crate) struct Port {
     carriers: Vec<Carrier>,
     /// Takes the place of TCP.
     custom: Option<CustomCarrier>,
+    /// Whether a member dials TCP where the custom carrier fails and allows it.
+    has_custom_fallback: bool,
     limits: Limits,
     handshakes: Arc<Handshakes>,
     /// Takes control connections, and all others until `replicas` is set.
@@ -92,6 +95,7 @@ impl Port {
         Self {
             carriers,
             custom,
+            has_custom_fallback: false,
             // A connection has at most two sockets.
             handshakes: Handshakes::new(limits.handshakes_max.saturating_mul(2)),
             limits,
@@ -102,6 +106,23 @@ impl Port {
             tcp_address: OnceLock::new(),
             is_closed: watch::Sender::new(false),
         }
+    }
+
+    /// Lets a custom carrier fall back to TCP, if `listen` shows that its addresses are those of an
+    /// IP network.
+    pub(crate) fn with_fallback_for(mut self, listen: &str) -> Self {
+        self.has_custom_fallback = !self.streams_use_ip() && listen.parse::<SocketAddr>().is_ok();
+        self
+    }
+
+    /// Returns whether it may dial a kind of socket that it does not listen on.
+    pub(crate) fn falls_back_to_tcp(&self) -> bool {
+        !self.has(Carrier::Tcp) || self.has_custom_fallback
+    }
+
+    /// Returns whether a socket to `remote` is of such a kind.
+    pub(crate) fn is_fallback(&self, remote: SocketAddr) -> bool {
+        !self.has(Carrier::Tcp) || (self.has_custom_fallback && remote != NO_ADDRESS)
     }
 
     pub(crate) fn has(&self, carrier: Carrier) -> bool {
@@ -190,6 +211,10 @@ impl Port {
             };
 
             let incoming = Incoming { handshake, remote };
+            if port.custom.is_some() && incoming.asks_for(tls::ALPN_FALLBACK) {
+                return tracing::debug!("a connection bypassed the carrier");
+            }
+
             let replicas = port.replicas.get().filter(|_| !incoming.asks_for(tls::ALPN_CONTROL));
             if let Some(handler) = replicas.or(port.control.get()) {
                 handler(incoming).await;
@@ -223,7 +248,7 @@ impl Port {
     }
 
     /// Calls `attempt` with the routes to `address`, each with a head start on the next, until one
-    /// succeeds.
+    /// succeeds. A member with a custom carrier tries TCP after all of them have failed.
     pub(crate) async fn dial<'a, C, A: Future<Output = Result<C, Close>>>(
         &'a self,
         address: &'a str,
@@ -253,7 +278,25 @@ impl Port {
         }
 
         let unresolved = || Close::lost("its name resolves to nothing");
-        dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))?
+        let failure = match dial::race(attempts).await {
+            Ok(answer) => return answer,
+            Err(close) => close.unwrap_or_else(unresolved),
+        };
+        let may_fall_back = self.has_custom_fallback
+            && self.replicas.get().is_some()
+            && self.custom.as_ref().is_some_and(|custom| custom.allows_tcp_fallback(address));
+        if !may_fall_back {
+            return Err(failure);
+        }
+
+        let lookup = timeout(self.limits.handshake_timeout, resolve::lookup(address));
+        let Ok(Ok(remotes)) = lookup.await else { return Err(failure) };
+        let mut attempts = Vec::new();
+        for remote in remotes {
+            let attempt = attempt(Route::Stream(Target::Fallback(remote)));
+            attempts.push(async move { attempt.await.map_err(|_| None) });
+        }
+        dial::race(attempts).await.map_err(|_| failure)
     }
 
     /// Returns the routes over the configured carriers, followed by those that reach a node with the
@@ -287,5 +330,61 @@ impl Port {
         let member = self.reverse.member_at(address, self.limits.handshake_timeout);
         routes.extend(member.map(|member| Route::Stream(Target::Reverse(&self.reverse, member))));
         Ok(routes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::cell::Cell;
+    use core::future::{pending, ready};
+    use std::io;
+
+    use tokio::io::DuplexStream;
+
+    use super::*;
+    use crate::stream_carrier::StreamCarrier;
+
+    /// Has only the required methods.
+    struct Silent;
+
+    impl StreamCarrier for Silent {
+        type Stream = DuplexStream;
+        type Listener = ();
+
+        fn listen(&self, _: &str) -> io::Result<()> {
+            Ok(())
+        }
+
+        async fn accept(&self, (): &mut ()) -> io::Result<DuplexStream> {
+            pending().await
+        }
+
+        async fn connect(&self, _: &str) -> io::Result<DuplexStream> {
+            pending().await
+        }
+    }
+
+    /// Returns whether a member tries TCP after its carrier has failed. It opens no socket.
+    async fn falls_back(listen: &str, address: &str) -> bool {
+        let custom = Some(CustomCarrier::new(Silent));
+        let port = Port::new(vec![Carrier::Tcp], custom, Limits::default());
+        let port = port.with_fallback_for(listen);
+        let handler: Handler = Box::new(|_| Box::pin(async {}));
+        port.replicas.get_or_init(|| handler);
+
+        let is_fallback = Cell::new(false);
+        let dialling = port.dial(address, |route| {
+            is_fallback.set(matches!(route, Route::Stream(Target::Fallback(_))));
+            ready(Err::<(), _>(Close::lost("it is down")))
+        });
+        assert_eq!(dialling.await, Err(Close::lost("it is down")));
+        is_fallback.get()
+    }
+
+    #[tokio::test]
+    async fn carrier_falls_back_only_between_ip_addresses_by_default() {
+        assert!(falls_back("127.0.0.1:1", "127.0.0.1:2").await);
+        assert!(!falls_back("127.0.0.1:1", "localhost:2").await);
+        assert!(!falls_back("localhost:1", "127.0.0.1:2").await);
     }
 }

@@ -6,6 +6,7 @@ use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
 use core::time::Duration;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -25,10 +26,11 @@ impl<T: AsyncRead + AsyncWrite + Any + Send + Sync + Unpin> Duplex for T {}
 /// Opens and accepts reliable, ordered byte streams, such as Unix sockets or those of a tunnel.
 ///
 /// The library adds TLS, framing, time limits and reconnection. It passes addresses as they were
-/// configured, `NAME:NUMBER` apart from case, and never resolves them. They may come from other
+/// configured, `NAME:NUMBER` apart from case, and unresolved. They may come from other
 /// nodes, so check one before using it as a path. See `examples/unix_sockets.rs`.
 pub trait StreamCarrier: Send + Sync + 'static {
     /// A connection. Dropping it closes it, and reading must end once the other side is gone.
+    /// Wrap one that is not `Sync` in [`crate::SyncStream`].
     type Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static;
     /// The source of incoming connections. Dropping it releases its address.
     type Listener: Send + 'static;
@@ -44,6 +46,16 @@ pub trait StreamCarrier: Send + Sync + 'static {
 
     /// Connects to the node at `address`, which may be this one. The future may be dropped.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Returns whether a member that listens at an IP address may dial `address` over TCP when this
+    /// carrier cannot reach it. That links it to members without the carrier while a cluster
+    /// switches.
+    ///
+    /// The default allows only an IP address, because DNS may give a carrier's name to another host.
+    /// Return `true` if your names are in DNS, or `false` to send nothing outside the carrier.
+    fn allows_tcp_fallback(&self, address: &str) -> bool {
+        address.parse::<SocketAddr>().is_ok()
+    }
 }
 
 /// A [`StreamCarrier`] of any type. Cheap to clone.
@@ -66,6 +78,10 @@ impl CustomCarrier {
 
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Socket> {
         self.0.open(address).await
+    }
+
+    pub(crate) fn allows_tcp_fallback(&self, address: &str) -> bool {
+        self.0.may_fall_back(address)
     }
 }
 
@@ -91,6 +107,8 @@ trait ErasedCarrier: Send + Sync {
     ) -> io::Result<BoxFuture<'static, ()>>;
 
     fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>>;
+
+    fn may_fall_back(&self, address: &str) -> bool;
 }
 
 impl<C: StreamCarrier> ErasedCarrier for C {
@@ -115,5 +133,9 @@ impl<C: StreamCarrier> ErasedCarrier for C {
 
     fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>> {
         Box::pin(async move { Ok(Box::new(self.connect(address).await?) as Socket) })
+    }
+
+    fn may_fall_back(&self, address: &str) -> bool {
+        self.allows_tcp_fallback(address)
     }
 }

@@ -294,7 +294,7 @@ impl<M: StateMachine> Client<M> {
                 if kind == catalog::ENTRY {
                     return Err(ClientError::Rejected(Rejection::SessionUnknown));
                 }
-                SessionTag::Explicit(Box::new((kind, acknowledged_below)))
+                SessionTag::Explicit(kind, acknowledged_below)
             }
         };
         self.send_once(tag, payload, self.deadline(), reply_to).await
@@ -303,7 +303,7 @@ impl<M: StateMachine> Client<M> {
     /// Replicates a control command, which the state machine does not see.
     pub(crate) async fn execute_control(&self, kind: CommandKind) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
+        let tag = SessionTag::Explicit(kind, RequestNumber::default());
         let request_kind = RequestKind::Command(tag, Payload::default());
         self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
         // The node stopped while it held the request.
@@ -314,7 +314,7 @@ impl<M: StateMachine> Client<M> {
     #[cfg(feature = "service")]
     pub(crate) async fn change_catalog(&self, entry: Bytes) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let tag = SessionTag::Explicit(Box::new((catalog::ENTRY, RequestNumber::default())));
+        let tag = SessionTag::Explicit(catalog::ENTRY, RequestNumber::default());
         let waiter = Waiter::Session(reply_tx);
         self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
         // The node stopped while it held the request.

@@ -17,12 +17,14 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
+use tokio::task::coop;
 
 use self::frames::errors;
 use self::server::{AMPLE, greeted_conn};
-use crate::low_level::remote::client::call::{Call, CallKind, Phase, Progress};
+use crate::low_level::remote::client::call::{Call, CallKind};
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
+use crate::low_level::remote::client::progress::{OutcomeReceiver, Phase, Progress};
 use crate::low_level::remote::server::connection::{LinkLimits, ServerConn};
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, Hello, LENGTH_BYTES, Operation, ProtocolError, Request,
@@ -75,7 +77,13 @@ fn bytes_of(frame: &Frame) -> Bytes {
 // ---------------------------------------------------------------------------------------------
 // The client's side
 
-type Answered = oneshot::Receiver<Result<Done, ClientError>>;
+type Answered = OutcomeReceiver;
+
+impl OutcomeReceiver {
+    fn try_recv(&mut self) -> Option<Result<Done, ClientError>> {
+        futures::FutureExt::now_or_never(coop::unconstrained(self)).flatten()
+    }
+}
 
 struct Harness {
     calls: Calls,
@@ -93,8 +101,8 @@ impl Harness {
     }
 
     fn push(&mut self, kind: CallKind) -> (Progress, Answered) {
-        let (answer, answered) = oneshot::channel();
         let progress = Progress::new();
+        let (answer, answered) = progress.channel();
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let deadline = self.now + Duration::from_secs(5);
         let number = None;

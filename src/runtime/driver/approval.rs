@@ -116,8 +116,8 @@ impl Approvals {
 /// Returns the state machine's commands in a request. A retried run was approved before.
 fn commands(request: &mut Request) -> Option<&mut Payload> {
     match &mut request.kind {
-        RequestKind::Command(SessionTag::Run(_), _) | RequestKind::Read(_) => None,
-        RequestKind::Command(SessionTag::Explicit(tag), _) if tag.0 == catalog::ENTRY => None,
+        RequestKind::Command(SessionTag::Run(_) | SessionTag::Explicit(catalog::ENTRY, _), _)
+        | RequestKind::Read(_) => None,
         RequestKind::Command(_, payload) => {
             Some(payload).filter(|payload| !payload.bytes.is_empty())
         }

@@ -25,7 +25,7 @@ use crate::types::machine::catalog;
 use crate::types::request::Consistency;
 
 fn is_catalog_entry(tag: &SessionTag) -> bool {
-    matches!(tag, SessionTag::Explicit(tag) if tag.0 == catalog::ENTRY)
+    matches!(tag, SessionTag::Explicit(catalog::ENTRY, _))
 }
 
 impl Driver {

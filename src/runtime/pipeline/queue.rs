@@ -43,7 +43,7 @@ pub(crate) enum SessionTag {
     /// A retry of a command that was sent in a run.
     Run(Member),
     /// An explicit command kind and acknowledged prefix.
-    Explicit(Box<(CommandKind, RequestNumber)>),
+    Explicit(CommandKind, RequestNumber),
 }
 
 impl SessionTag {
@@ -52,7 +52,7 @@ impl SessionTag {
         match self {
             Self::Single => 0,
             Self::Next { .. } | Self::Own(..) | Self::Run(_) => IN_SESSION_LEN,
-            Self::Explicit(explicit) => explicit.0.encoded_len(),
+            Self::Explicit(kind, _) => kind.encoded_len(),
         }
     }
 
@@ -61,7 +61,7 @@ impl SessionTag {
         match self {
             Self::Own(position, _) => Some(*position),
             Self::Run(member) => Some(member.run.ticket.position),
-            Self::Single | Self::Next { .. } | Self::Explicit(_) => None,
+            Self::Single | Self::Next { .. } | Self::Explicit(..) => None,
         }
     }
 }
@@ -567,7 +567,7 @@ impl Queue {
                 return (payload, callers);
             }
             SessionTag::Next { .. } => waiting.position = Some(self.session.take_position()),
-            SessionTag::Single | SessionTag::Own(..) | SessionTag::Explicit(_) => {}
+            SessionTag::Single | SessionTag::Own(..) | SessionTag::Explicit(..) => {}
         }
         (payload, Callers::One(waiting))
     }
@@ -652,7 +652,7 @@ impl Queue {
                 let ticket = &member.run.ticket;
                 self.kind_of(&SessionTag::Own(ticket.position, ticket.acknowledged_below()))
             }
-            SessionTag::Explicit(explicit) => Some(**explicit),
+            SessionTag::Explicit(kind, acknowledged_below) => Some((*kind, *acknowledged_below)),
         }
     }
 

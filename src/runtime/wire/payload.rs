@@ -43,6 +43,14 @@ impl Payload {
         Self::one(bytes).checked(codec)
     }
 
+    /// Like [`Payload::encode`], for a payload that no log will keep.
+    pub(crate) fn encode_short_lived<C: 'static>(
+        codec: &dyn CommandCodec<C>,
+        command: &C,
+    ) -> Result<Self, CodecError> {
+        Self::one(codec.encode_short_lived(command)?).checked(codec)
+    }
+
     /// Encodes a group of commands and checks that they decode.
     pub(crate) fn group<C: 'static>(
         codec: &dyn CommandCodec<C>,

@@ -15,7 +15,9 @@ use super::router::Router;
 use super::versions::LogId;
 use super::{MAIN_GROUP, NO_MAIN_GROUP, Routing};
 use crate::low_level::remote::client::routed::Route as _;
-use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCodec, Requester};
+use crate::low_level::remote::server::executor::{
+    Executor, NodeExecutor, QueryCodec, Requester, Runner,
+};
 use crate::low_level::remote::server::serve;
 use crate::low_level::remote::wire::{Operation, Outcome, Request};
 use crate::service::groups::MAIN_KIND;
@@ -102,6 +104,10 @@ impl Executor for Gateway {
             });
         }
         executor.execute(request, requester)
+    }
+
+    fn runner(&self) -> Option<Box<dyn Runner + '_>> {
+        self.main.get()?.runner()
     }
 
     fn can_route(&self) -> bool {

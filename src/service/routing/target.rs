@@ -151,8 +151,7 @@ impl<M: StateMachine> Target<M> {
             Self::Remote(remote) => &remote.routed,
         };
 
-        // Boxed, so that the future of a local command stays small.
-        Box::pin(routed.execute_with(delivery, command)).await
+        routed.encode_and_send(delivery, command).await
     }
 
     pub(super) async fn execute_all(

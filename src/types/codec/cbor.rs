@@ -24,6 +24,7 @@ mod writer;
 
 use core::any::type_name;
 use core::fmt;
+use core::ops::Deref;
 use std::io;
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::item::Item;
 use self::writer::Form;
 use super::limits::{Fault, Guard};
-use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Inspector};
+use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Inspector, short_lived};
 
 /// The nesting limit for stored values. It fits the stack of [`crate::runtime::wire::replay::Stack::Large`].
 pub(crate) const STORED_NESTING_MAX: usize = 160_000;
@@ -70,6 +71,13 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
         encode(command).map(Bytes::from)
     }
 
+    fn encode_short_lived(&self, command: &C) -> Result<Bytes, CodecError> {
+        let take = |buffer: &mut Vec<u8>| {
+            short_lived::copy(buffer).unwrap_or_else(|| scratch::take(buffer).into())
+        };
+        encode_compact(command, take).map_or_else(|| encode_plain(command).map(Bytes::from), Ok)
+    }
+
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
         decode(&bytes, bytes.nesting_max().unwrap_or(STORED_NESTING_MAX))
     }
@@ -89,24 +97,29 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
 
 /// Encodes `value` within the default nesting limit, and reads it back.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
-    if let Some(bytes) = encode_compact(value) {
-        return Ok(bytes);
-    }
+    encode_compact(value, scratch::take).map_or_else(|| encode_plain(value), Ok)
+}
 
+/// Encodes a value that [`encode_compact`] refuses, and reads it back.
+fn encode_plain<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
     let bytes = encode_one_way(value)?;
     verify::<T>(&bytes, DEFAULT_NESTING_MAX)?;
     Ok(bytes)
 }
 
 /// Encodes `value` with byte strings for its sequences of bytes. Returns `None` unless that reads
-/// back as a value with the same encoding, in any order.
-fn encode_compact<T: Serialize + DeserializeOwned>(value: &T) -> Option<Vec<u8>> {
+/// back as a value with the same encoding, in any order. `take` returns the content of a buffer.
+fn encode_compact<T: Serialize + DeserializeOwned, B: Deref<Target = [u8]>>(
+    value: &T,
+    take: impl FnOnce(&mut Vec<u8>) -> B,
+) -> Option<B> {
     let write = |value: &T, out: &mut Vec<u8>| {
         writer::write_in_form(value, Form::ByteString, DEFAULT_NESTING_MAX, out).ok()
     };
     scratch::with(|buffer| {
         let form = write(value, buffer)?;
-        let bytes = scratch::take(buffer);
+        let bytes = take(buffer);
+        buffer.clear();
 
         let (copy, fidelity) = reader::read_with_fidelity(&bytes, DEFAULT_NESTING_MAX).ok()?;
         // An untagged enum could take the byte string for another variant.
@@ -116,7 +129,7 @@ fn encode_compact<T: Serialize + DeserializeOwned>(value: &T) -> Option<Vec<u8>>
 
         buffer.reserve(bytes.len());
         write(&copy, buffer)?;
-        (bytes == *buffer || Histogram::of(&bytes) == Histogram::of(buffer)).then_some(bytes)
+        (*bytes == **buffer || Histogram::of(&bytes) == Histogram::of(buffer)).then_some(bytes)
     })
 }
 

@@ -36,6 +36,12 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
         self.encode(command).map(|bytes| out.extend_from_slice(&bytes))
     }
 
+    /// Like `encode`, for bytes that end with their request and may share their allocation.
+    #[doc(hidden)]
+    fn encode_short_lived(&self, command: &C) -> Result<Bytes, CodecError> {
+        self.encode(command).map(|bytes| short_lived::copy(&bytes).unwrap_or(bytes))
+    }
+
     /// Decodes a command. A codec for recursive types must refuse input nested deeper than
     /// [`Encoded::nesting_max`], or a remote client can overflow the node's stack.
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError>;

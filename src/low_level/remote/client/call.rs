@@ -1,68 +1,17 @@
-//! One call of a remote client, and the progress that its caller shares with the link task.
-//!
-//! A withdrawn call is never sent.
+//! One call of a remote client.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use paxos_core::ids::{GroupId, SessionId, SessionTtl};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::OwnedSemaphorePermit;
 
+use crate::low_level::remote::client::progress::{OutcomeSender, Progress};
 use crate::low_level::remote::client::session::Number;
-use crate::low_level::remote::wire::{GROUP_BYTES, Operation, Outcome, Version};
+use crate::low_level::remote::wire::{GROUP_BYTES, Operation, Version};
 use crate::runtime::wire::payload::Payload;
-use crate::types::error::{Rejection, Uncertainty};
+use crate::types::error::Uncertainty;
 use crate::types::request::{Consistency, SessionRequest};
-
-/// How far a call has progressed.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Phase {
-    /// It has certainly had no effect so far. Holds the rejection to report on a timeout.
-    Waiting(Rejection),
-    /// It may have reached a node.
-    Sent,
-    /// The caller gave up before it was sent.
-    Withdrawn,
-}
-
-/// A call's phase, shared by the caller and the link task.
-#[derive(Clone, Debug)]
-pub(crate) struct Progress(Arc<Mutex<Phase>>);
-
-impl Progress {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Phase::Waiting(Rejection::Unreachable))))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Withdraws the call unless it has been sent, and returns its previous phase.
-    pub(crate) fn withdraw(&self) -> Phase {
-        let mut phase = self.lock();
-        match *phase {
-            Phase::Waiting(_) => core::mem::replace(&mut *phase, Phase::Withdrawn),
-            Phase::Sent | Phase::Withdrawn => phase.clone(),
-        }
-    }
-
-    /// Marks the call as sent. Returns false if it was withdrawn and must not be sent.
-    pub(crate) fn send(&self) -> bool {
-        let mut phase = self.lock();
-        let goes = *phase != Phase::Withdrawn;
-        if goes {
-            *phase = Phase::Sent;
-        }
-        goes
-    }
-
-    /// Records that the call has certainly had no effect.
-    pub(crate) fn refused(&self, why: Rejection) {
-        *self.lock() = Phase::Waiting(why);
-    }
-}
 
 /// The kind of a call, with its payload.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -98,7 +47,7 @@ pub(crate) struct Call {
     pub(crate) kind: CallKind,
     pub(crate) deadline: Instant,
     pub(crate) progress: Progress,
-    pub(crate) answer: oneshot::Sender<Outcome>,
+    pub(crate) answer: OutcomeSender,
     /// The call's share of `requests_max`, released on drop.
     #[expect(dead_code, reason = "held only to be dropped")]
     pub(crate) permit: OwnedSemaphorePermit,

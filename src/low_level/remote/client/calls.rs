@@ -202,8 +202,7 @@ impl Calls {
 
     fn finish(&mut self, call: Call, outcome: Outcome) {
         self.forget(&call);
-        // The caller may be gone.
-        let _ = call.answer.send(outcome);
+        call.answer.send(outcome);
     }
 
     /// Starts a new link by queuing the greeting.

@@ -9,9 +9,10 @@ use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout_at;
 
-use crate::low_level::remote::client::call::{Call, CallKind, Phase, Progress};
+use crate::low_level::remote::client::call::{Call, CallKind};
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
 use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
+use crate::low_level::remote::client::progress::{Phase, Spares};
 use crate::low_level::remote::client::reconnect::Reconnector;
 use crate::low_level::remote::wire::{Outcome, WAITS_MAX};
 use crate::low_level::remote::{GRACE, after};
@@ -34,6 +35,7 @@ pub(crate) struct Connection {
     calls: mpsc::UnboundedSender<Call>,
     permits: Arc<Semaphore>,
     wait_permits: Arc<Semaphore>,
+    spares: Spares,
 }
 
 impl Connection {
@@ -63,7 +65,8 @@ impl Connection {
         tokio::spawn(reconnector.run());
 
         linked.await.expect("the task reports its first connection while a client exists")?;
-        Ok(Self { calls, permits, wait_permits: Arc::new(Semaphore::new(WAITS_MAX)) })
+        let wait_permits = Arc::new(Semaphore::new(WAITS_MAX));
+        Ok(Self { calls, permits, wait_permits, spares: Spares::default() })
     }
 
     /// Like [`Channel::call`], without boxing the future.
@@ -77,17 +80,17 @@ impl Connection {
 
         let is_read = matches!(kind, CallKind::Read(..));
         let deadline = after(time::now(), timeout);
-        let progress = Progress::new();
-        let guard = Withdraw(progress.clone());
-        let (answer, answered) = oneshot::channel();
+        let guard = self.spares.begin();
+        let progress = guard.progress.clone();
+        let (answer, answered) = guard.progress.channel();
         let call =
             Call { kind, deadline, progress, answer, permit, number: None, uncertainty: None };
         self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
 
-        if let Ok(Ok(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
+        if let Ok(Some(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
             return outcome;
         }
-        Err(match guard.0.withdraw() {
+        Err(match guard.progress.withdraw() {
             Phase::Sent if is_read => ClientError::Rejected(Rejection::TimedOut),
             Phase::Sent => ClientError::Unknown(Uncertainty::Timeout),
             Phase::Waiting(why) => ClientError::Rejected(why),
@@ -104,14 +107,5 @@ impl Channel for Connection {
 
     fn as_connection(&self) -> Option<&Connection> {
         Some(self)
-    }
-}
-
-/// A guard that withdraws a call on drop.
-struct Withdraw(Progress);
-
-impl Drop for Withdraw {
-    fn drop(&mut self) {
-        self.0.withdraw();
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod calls;
 pub(crate) mod channel;
 mod explicit_sessions;
 pub(crate) mod options;
+pub(super) mod progress;
 mod reconnect;
 #[cfg(feature = "service")]
 pub(crate) mod routed;
@@ -28,7 +29,7 @@ use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
 use crate::low_level::remote::wire::Done;
 use crate::runtime::compat::without_defaults;
 use crate::runtime::wire::payload::Payload;
-use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked, short_lived};
+use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::{Applied, Consistency, Delivery};
@@ -188,9 +189,28 @@ impl<M: StateMachine> RemoteClient<M> {
         delivery: Delivery,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
-        let payload = Payload::encode(&*self.codec, &command);
+        self.encode_and_send(delivery, command).await
+    }
+
+    /// Encodes the command at once, so that the future is small and needs no box.
+    pub(crate) fn encode_and_send(
+        &self,
+        delivery: Delivery,
+        command: M::Command,
+    ) -> impl Future<Output = Result<Applied<M::Reply>, ClientError>> {
+        // Another channel may pass the bytes to a local replica, whose log would keep them.
+        let payload = if self.channel.as_connection().is_some() {
+            Payload::encode_short_lived(&*self.codec, &command)
+        } else {
+            Payload::encode(&*self.codec, &command)
+        };
         drop(command);
-        self.send(delivery, payload).await
+
+        let kind = match delivery {
+            Delivery::ExactlyOnce => CallKind::ExactlyOnce,
+            Delivery::AtMostOnce => CallKind::AtMostOnce,
+        };
+        self.send_as::<M::Reply>(payload.map(kind))
     }
 
     /// Applies `commands` exactly once, in order and with no other command between them, and
@@ -215,19 +235,7 @@ impl<M: StateMachine> RemoteClient<M> {
         }
         let payload = Payload::group(&*self.codec, &commands);
         drop(commands);
-        self.send(Delivery::ExactlyOnce, payload).await
-    }
-
-    async fn send<T: DeserializeOwned>(
-        &self,
-        delivery: Delivery,
-        payload: Result<Payload, CodecError>,
-    ) -> Result<Applied<T>, ClientError> {
-        let kind = match delivery {
-            Delivery::ExactlyOnce => CallKind::ExactlyOnce,
-            Delivery::AtMostOnce => CallKind::AtMostOnce,
-        };
-        self.send_as(payload.map(kind)).await
+        self.send_as(payload.map(CallKind::ExactlyOnce)).await
     }
 
     /// Sends a command, unless it failed to encode, and decodes its reply.
@@ -254,14 +262,6 @@ impl<M: StateMachine> RemoteClient<M> {
     /// without them, so each attempt is shorter than the last. Rule U7.
     async fn call_with_commands(&self, mut kind: CallKind) -> Result<Done, ClientError> {
         let connection = self.channel.as_connection();
-        // Another channel may pass the bytes to a local replica, whose log would keep the block.
-        if connection.is_some()
-            && let CallKind::ExactlyOnce(payload) = &mut kind
-            && let Some(bytes) = short_lived::copy(&payload.bytes)
-        {
-            payload.bytes = bytes;
-        }
-
         loop {
             let outcome = match connection {
                 Some(connection) => connection.send(kind.clone(), self.timeout).await,

@@ -5,6 +5,7 @@
 //! - Requests go through [`Client`], like local ones, but in sessions that no node uses.
 //! - A command is proposed only after the codec has decoded it.
 
+use core::pin::Pin;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -43,9 +44,37 @@ pub(crate) trait Executor: Send + Sync {
     /// Makes one attempt of a request.
     fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome>;
 
+    /// Returns a runner for commands that name no group, unless they need [`Executor::execute`].
+    fn runner(&self) -> Option<Box<dyn Runner + '_>>;
+
     /// Returns whether requests may name a group, and ask for its version.
     fn can_route(&self) -> bool {
         false
+    }
+}
+
+type Attempt<'a> = Pin<&'a mut (dyn Future<Output = Outcome> + Send + 'a)>;
+
+/// Makes one attempt after another in the same memory.
+pub(crate) trait Runner: Send {
+    /// Like [`Executor::execute`].
+    fn run(&mut self, request: Request, requester: Requester) -> Attempt<'_>;
+}
+
+/// The [`Runner`] of the futures that `start` returns.
+struct InPlace<S, F> {
+    start: S,
+    future: Pin<Box<Option<F>>>,
+}
+
+impl<S, F> Runner for InPlace<S, F>
+where
+    S: Fn(Request, Requester) -> F + Send,
+    F: Future<Output = Outcome> + Send,
+{
+    fn run(&mut self, request: Request, requester: Requester) -> Attempt<'_> {
+        self.future.set(Some((self.start)(request, requester)));
+        self.future.as_mut().as_pin_mut().expect("it was just set")
     }
 }
 
@@ -76,6 +105,11 @@ pub(crate) struct NodeExecutor<M: StateMachine> {
 impl<M: StateMachine> Executor for NodeExecutor<M> {
     fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome> {
         Box::pin(self.attempt(request, requester))
+    }
+
+    fn runner(&self) -> Option<Box<dyn Runner + '_>> {
+        let start = move |request: Request, requester: Requester| self.attempt(request, requester);
+        Some(Box::new(InPlace { start, future: Box::pin(None) }))
     }
 }
 

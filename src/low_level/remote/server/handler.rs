@@ -2,12 +2,11 @@
 
 use core::future::{pending, poll_fn};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -16,7 +15,8 @@ use tokio::time::sleep_until;
 
 use crate::low_level::node;
 use crate::low_level::remote::server::connection::{LinkLimits, ServerConn};
-use crate::low_level::remote::server::executor::{Executor, Requester};
+use crate::low_level::remote::server::executor::{Executor, Requester, Runner};
+use crate::low_level::remote::server::future_set::FutureSet;
 use crate::low_level::remote::server::options::ServeOptions;
 use crate::low_level::remote::server::quota::{Counts, Quota};
 use crate::low_level::remote::wire::{HEAD_BYTES, Operation, Outcome, Request, Welcome};
@@ -31,6 +31,20 @@ pub(crate) struct Server {
     pub(crate) shared: Arc<Shared>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) options: ServeOptions,
+}
+
+/// A link's idle runners. It has at most one for each request that it may have in progress.
+#[derive(Default)]
+struct Runners<'a>(Mutex<Vec<Box<dyn Runner + 'a>>>);
+
+impl<'a> Runners<'a> {
+    fn idle(&self) -> MutexGuard<'_, Vec<Box<dyn Runner + 'a>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, executor: &'a dyn Executor) -> Option<Box<dyn Runner + 'a>> {
+        self.idle().pop().or_else(|| executor.runner())
+    }
 }
 
 /// The reason why a link ends.
@@ -69,7 +83,8 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     // Each link gets its own fair share of the node's queue, so it cannot starve the others.
     let bucket = server.shared.next_bucket();
     let mut conn = ServerConn::new(server.welcome(), server.limits());
-    let mut running = FuturesUnordered::new();
+    let runners = Runners::default();
+    let mut running = FutureSet::new();
     let mut buffer = vec![0; READ_BYTES];
     let mut stopped = server.shared.stopped.subscribe();
     let mut has_stopped = false;
@@ -84,7 +99,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
                 Ok(request) => {
                     server.counts.requests.fetch_add(1, Ordering::Relaxed);
                     let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
-                    running.push(server.answer(request, requester, key));
+                    running.push(server.answer(request, requester, key, &runners));
                 }
                 Err(error) => return End::Cut(error.to_string()),
             }
@@ -130,7 +145,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
 
 /// Queues all further answers that are ready, so that they share one write.
 async fn collect_answers(
-    running: &mut FuturesUnordered<impl Future<Output = (u64, Outcome)>>,
+    running: &mut FutureSet<impl Future<Output = (u64, Outcome)>>,
     conn: &mut ServerConn,
 ) {
     let mut has_yielded = false;
@@ -180,11 +195,12 @@ impl Server {
         }
     }
 
-    async fn answer(
-        &self,
+    async fn answer<'a>(
+        &'a self,
         mut request: Request,
         requester: Requester,
         key: Option<KeyPin>,
+        runners: &Runners<'a>,
     ) -> (u64, Outcome) {
         let number = request.number;
         let group = request.group.unwrap_or(self.identity.group);
@@ -196,6 +212,15 @@ impl Server {
 
         request.timeout = request.timeout.min(self.options.timeout_max);
         let is_routed = request.group.is_some();
+        if !is_routed
+            && matches!(request.operation, Operation::Command(..))
+            && let Some(mut runner) = runners.take(&*self.executor)
+        {
+            let outcome = runner.run(request, requester).await;
+            runners.idle().push(runner);
+            return (number, outcome);
+        }
+
         let outcome = self.executor.execute(request, requester).await;
 
         // A client retries often while a group has no reachable replica, and opens nothing.

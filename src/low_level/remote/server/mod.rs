@@ -5,6 +5,7 @@
 
 pub(super) mod connection;
 pub(crate) mod executor;
+mod future_set;
 mod handler;
 pub(crate) mod options;
 mod quota;

@@ -106,7 +106,7 @@ fn shared_link_is_left_only_when_no_group_is_served() {
     let (_, mut answered) = client.push(attempt());
     client.link();
     assert!(client.sent().is_empty(), "an older node would close the link");
-    assert_eq!(answered.try_recv(), Ok(rejected(Rejection::NotRouted)));
+    assert_eq!(answered.try_recv(), Some(rejected(Rejection::NotRouted)));
 
     client.calls.end();
     client.calls.begin(HELLO);

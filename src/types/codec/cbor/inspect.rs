@@ -46,8 +46,8 @@ fn bytes_read<C: DeserializeOwned>(bytes: &[u8]) -> usize {
 fn reencode<C: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Reencoded, CodecError> {
     let reencoded = catch_unwind(|| {
         let command: C = super::decode(bytes, DEFAULT_NESTING_MAX)?;
-        let bytes =
-            super::encode_compact(&command).map_or_else(|| super::encode_one_way(&command), Ok)?;
+        let bytes = super::encode_compact(&command, super::scratch::take)
+            .map_or_else(|| super::encode_one_way(&command), Ok)?;
         let outline = outline::of(&command).map_err(|fault| error::<C>("encode", fault))?;
         Ok(Reencoded { bytes, outline })
     });

@@ -322,3 +322,18 @@ fn encodings_of_any_length_leave_nothing_in_the_shared_buffer() {
         assert_eq!(Compact::of(&text).expect("text can be written").as_bytes(), expected);
     }
 }
+
+#[test]
+fn short_lived_encoding_has_the_same_bytes_and_refusals() {
+    #[derive(Deserialize, Serialize)]
+    struct Lossy {
+        #[serde(skip_deserializing)]
+        cache: u8,
+    }
+
+    for len in [0, 300, 600, 20_000] {
+        let command = Old::Add { name: "a".to_owned(), gone: vec![200; len] };
+        assert_eq!(Cbor.encode_short_lived(&command).unwrap(), Cbor.encode(&command).unwrap());
+    }
+    assert_refused(Cbor.encode_short_lived(&Lossy { cache: 1 }), "a different value");
+}

@@ -22,6 +22,7 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 use crate::callgrind;
+use crate::records::{self, Records, StoredRecords};
 
 const BALANCES: Table<u64, u64> = Table::new("balances");
 const ACCOUNTS: u64 = 1000;
@@ -44,6 +45,10 @@ pub(crate) enum Kind {
     Tables,
     /// Linearizable lookups in that table
     Lookups,
+    /// The writes of `bench --app record --payload 256`, through `connect`
+    Records,
+    /// Those writes from local clients, at scattered keys of a table that exceeds its cache
+    Scattered,
 }
 
 #[derive(Clone, Copy)]
@@ -72,6 +77,8 @@ impl Load {
             Kind::App => block_on(self.run_app()),
             Kind::Open | Kind::Remote => run_script(0, None, Box::pin(self.run_open())),
             Kind::Tables | Kind::Lookups => run_script(0, None, Box::pin(self.run_tables())),
+            Kind::Records => run_script(0, None, Box::pin(self.run_records())),
+            Kind::Scattered => run_script(0, None, Box::pin(self.run_scattered())),
         }
     }
 
@@ -138,6 +145,47 @@ impl Load {
                 for number in numbers {
                     let balance = group.read(move |view| view.get(BALANCES, &(number % ACCOUNTS)));
                     assert!(balance.await.expect("there are no faults").is_some());
+                }
+            }
+        })
+        .await;
+    }
+
+    async fn run_records(self) {
+        let cluster = test_cluster();
+        let nodes = cluster.start(Records::default).await.expect("new nodes start");
+        let index = leader(nodes.iter().filter_map(|node| node.node())).await;
+
+        let client = Box::pin(paxos::connect::<Records>(cluster.settings(index))).await;
+        let client = client.expect("the nodes run");
+        self.put(&client.group(), |number| number % 1000).await;
+    }
+
+    async fn run_scattered(self) {
+        let cluster = test_cluster();
+        let nodes = cluster.start_tables::<StoredRecords>().await.expect("new nodes start");
+        let index = leader(nodes.iter().filter_map(|node| node.node())).await;
+        let group = nodes[index].group();
+
+        for first in (0..records::ROWS).step_by(500) {
+            let puts = (first..first + 500).map(|key| records::put(key, 0)).collect();
+            group.execute_all(puts).await.expect("there are no faults");
+        }
+        self.put(&group, records::scattered_key).await;
+    }
+
+    async fn put<A: AppType<Request = records::Command>>(
+        self,
+        group: &Group<A>,
+        key: fn(u64) -> u64,
+    ) {
+        self.run_clients(|numbers| {
+            let group = group.clone();
+            async move {
+                for number in numbers {
+                    // `bench` boxes each call too.
+                    let call = Box::pin(group.execute(records::put(key(number), number)));
+                    call.await.expect("there are no faults");
                 }
             }
         })

@@ -16,6 +16,7 @@
 
 mod callgrind;
 mod loads;
+mod records;
 
 use std::process::ExitCode;
 
@@ -35,10 +36,13 @@ const LIMITS: [(Load, Counts); 7] = [
     limit(Kind::Bare, 1024, 40, 7900, 2),
     limit(Kind::Vector, 1, 200, 252_000, 8),
     limit(Kind::Open, 256, 32, 37_900, 9),
-    limit(Kind::Remote, 256, 32, 97_800, 25),
+    limit(Kind::Remote, 256, 32, 97_800, 20),
     limit(Kind::Tables, 256, 32, 114_000, 35),
     limit(Kind::Lookups, 256, 48, 15_500, 6),
 ];
+
+/// The allocations that docs/performance.md promises for a write of a record.
+const PROMISES: [(Kind, u64); 2] = [(Kind::Records, 20), (Kind::Scattered, 35)];
 
 const fn limit(
     kind: Kind,
@@ -94,6 +98,19 @@ fn check_limits() -> Result<(), String> {
         );
         is_within &= total.instructions <= limits.instructions * requests;
         is_within &= total.allocations <= limits.allocations * requests;
+    }
+
+    for (kind, allocations_max) in PROMISES {
+        let load = Load { kind, clients: 256, requests: 32 };
+        let total = callgrind::count(&load.arguments())?;
+        let requests = load.counted_requests();
+
+        println!(
+            "{:>16}: {:.2} allocations (limit {allocations_max})",
+            load.arguments().join(" "),
+            total.allocations as f64 / requests as f64,
+        );
+        is_within &= total.allocations <= allocations_max * requests;
     }
 
     if !is_within {

@@ -6,7 +6,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 
-from .nodes import client_names
+from .nodes import LARGE, LARGE_COLUMNS, LARGE_ENTRIES, client_names, large_row
 from .programs import COLUMNS, Build, find, run
 from .tables import ROOT, Table
 
@@ -20,8 +20,8 @@ CONTENDERS = {
 }
 
 
-def store_rates(build: Build, store: str) -> dict[str, int]:
-    output = run(
+def durable(build: Build, store: str, cases: str, length: int = 1, entries: str = "") -> str:
+    return run(
         ROOT / "benches/durable",
         store,
         timeout=1800,
@@ -30,9 +30,14 @@ def store_rates(build: Build, store: str) -> dict[str, int]:
         DIR=str(build.dir.resolve()),
         PORT=str(build.first_port),
         ROUNDS="1",
-        SECONDS_EACH=str(build.seconds),
-        CASES="leader|256",
+        SECONDS_EACH=str(build.seconds * length),
+        CASES=cases,
+        ENTRIES=entries,
     )
+
+
+def store_rates(build: Build, store: str) -> dict[str, int]:
+    output = durable(build, store, "leader|256")
 
     rates = {}
     for case, rate, failed in re.findall(
@@ -53,6 +58,31 @@ def etcd(build: Build) -> Iterator[Table]:
     yield {case: {"Ratio": ours[case] / rate} for case, rate in theirs.items()}
 
 
+def large_etcd(build: Build) -> Iterator[Table]:
+    for store, name in [("core", "`consistent-core`"), ("etcd", "etcd")]:
+        output = durable(build, store, "puts, 256", build.minute(), str(LARGE_ENTRIES))
+        found = re.search(
+            r"(\d+) puts/s, p50 (\S+) ms, p99 (\S+) ms, (\d+) failed.* longest (\S+) ms", output
+        )
+        if not found:
+            raise RuntimeError(f"benches/durable printed no result for {store}: {output}")
+
+        figures = map(float, found.group(1, 2, 3, 5, 4))
+        yield {name: dict(zip([*LARGE_COLUMNS, "Failed"], figures, strict=True))}
+        if build.is_baseline:
+            return
+
+
+def large_hiqlite(build: Build) -> Iterator[Table]:
+    yield large_row(build, "--state tables", "Tables")
+    if build.is_baseline:
+        return
+
+    for flag, name in [("", "hiqlite"), ("--default-sync", "hiqlite, default sync")]:
+        rows = hiqlite_rows(build, f"{LARGE} --clients 1024 {flag}", [name], build.minute())
+        yield {name: {column: COLUMNS[column](rows[name]) for column in LARGE_COLUMNS}}
+
+
 def hiqlite(build: Build) -> Iterator[Table]:
     yield from beside_hiqlite(build, "--clients 1,64,1024", client_names([1, 64, 1024]))
     # These rows do not fit in the tables' write buffer.
@@ -64,7 +94,8 @@ def hiqlite(build: Build) -> Iterator[Table]:
 def hiqlite_rows(build: Build, load: str, names: list[str], length: int = 1) -> Table:
     with tempfile.TemporaryDirectory(dir=build.dir) as scratch:
         arguments = f"{load} --payload 256 --seconds {build.seconds * length}".split()
-        output = run(find(build.hiqlite), "--dir", f"{scratch}/nodes", *arguments)
+        arguments += ["--dir", f"{scratch}/nodes"]
+        output = run(find(build.hiqlite), *arguments, timeout=build.timeout(length))
     return dict(zip(names, json.loads(output)["rows"], strict=True))
 
 

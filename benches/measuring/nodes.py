@@ -7,10 +7,31 @@ from .programs import Build
 from .tables import SUMMED, Table, with_ratio
 
 DURABLE = "--storage wal --transport quic"
+LARGE_ENTRIES = 1_000_000
+LARGE = f"--entries {LARGE_ENTRIES} --keys uniform"
+LARGE_COLUMNS = ["Per second", "p50 ms", "p99 ms", "Longest ms"]
 
 
 def client_names(counts: list[int]) -> list[str]:
     return ["1 client" if count == 1 else f"{count:,} clients" for count in counts]
+
+
+def large(build: Build) -> Iterator[Table]:
+    for arguments, name in [
+        ("--clients 1024", "`App`, 1,024 clients"),
+        ("--clients 1", "`App`, 1 client"),
+        ("--reads 100", "`App`, 1,024 clients, linearizable reads"),
+        ("--rate 2000", "`App`, 2,000 a second"),
+        ("--rate 2000 --fork", "`App` that forks, 2,000 a second"),
+        ("--state tables", "Tables, 1,024 clients"),
+        ("--state tables --rate 2000", "Tables, 2,000 a second"),
+    ]:
+        yield large_row(build, arguments, name)
+
+
+def large_row(build: Build, arguments: str, name: str) -> Table:
+    columns = [*LARGE_COLUMNS, "Failed"]
+    return build.rows(f"--app record {LARGE} {arguments}", [name], columns, build.minute())
 
 
 def app(build: Build) -> Iterator[Table]:

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import math
 import os
 import subprocess
 import sys
@@ -23,7 +24,7 @@ COLUMNS: dict[str, Callable[[Any], float | None]] = {
     "MB/s": lambda row: row["answers_per_second"] * row["payload"] / 1e6,
     "p50 ms": lambda row: milliseconds(row["writes"] or row["reads"], "p50"),
     "p99 ms": lambda row: milliseconds(row["writes"] or row["reads"], "p99"),
-    "Longest ms": lambda row: milliseconds(row["writes"], "max"),
+    "Longest ms": lambda row: milliseconds(row["writes"] or row["reads"], "max"),
     "Write p50 ms": lambda row: milliseconds(row["writes"], "p50"),
     "Read p50 ms": lambda row: milliseconds(row["reads"], "p50"),
     "CPU µs": lambda row: row["processor_us"],
@@ -84,6 +85,14 @@ class Build:
     def program(self, name: str) -> str:
         return find(self.programs / name, self.programs / "examples" / name)
 
+    def timeout(self, length: int) -> int:
+        """Returns the seconds that a program may take for its setup and its loads."""
+        return 180 + 7 * self.seconds * length
+
+    def minute(self) -> int:
+        """Returns the least `length` of a run that lasts a minute."""
+        return math.ceil(60 / self.seconds)
+
     def bench(self, arguments: str, length: int = 1) -> Any:
         """Returns the JSON report of a run of `length` times the usual duration."""
         with tempfile.TemporaryDirectory(dir=self.dir) as scratch:
@@ -99,6 +108,7 @@ class Build:
                 "--seconds",
                 self.seconds * length,
                 *arguments.split(),
+                timeout=self.timeout(length),
             )
             return json.loads(report.read_text())
 

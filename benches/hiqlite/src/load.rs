@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use hiqlite::{Client, Param, Row};
 use serde_json::{Value, json};
 
+use crate::keys::Keys;
 use crate::{Error, Options, Request};
 
-/// The records in one transaction of the initial state, which must fit in a log file.
-const FILL_STEP: u16 = 1000;
+/// The records that one statement adds to the initial state.
+const FILL_STEP: u16 = 10_000;
 /// The length of the initial records' text.
 const FILL_TEXT_LEN: usize = 40;
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -18,6 +19,10 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// The key is the row id, so a write changes only one B-tree.
 const CREATE: &str =
     "CREATE TABLE records (id INTEGER PRIMARY KEY, owner TEXT, text TEXT, version INTEGER)";
+/// Puts a record at each key from the first parameter to the second.
+const FILL: &str = "INSERT INTO records \
+    WITH RECURSIVE ids(id) AS (SELECT $1 UNION ALL SELECT id + 1 FROM ids WHERE id < $2) \
+    SELECT id, 'accounting', $3, 0 FROM ids";
 const PUT: &str = "REPLACE INTO records VALUES ($1, $2, $3, $4)";
 const GET: &str = "SELECT owner, text, version FROM records WHERE id = $1";
 
@@ -39,6 +44,7 @@ pub(crate) struct Table {
     leader: Client,
     request: Request,
     entries: i64,
+    keys: Keys,
     payload: usize,
     next_number: Arc<AtomicI64>,
 }
@@ -48,19 +54,22 @@ impl Table {
     pub(crate) async fn create(leader: Client, options: &Options) -> Result<Self, Error> {
         leader.execute(CREATE, Vec::new()).await?;
 
-        let entries = options.entries.get().into();
+        let entries: i64 = options.entries.get().into();
         let table = Self {
             leader,
             request: options.request,
             entries,
+            keys: options.keys,
             payload: options.payload.into(),
             next_number: Arc::default(),
         };
         for first in (0..entries).step_by(FILL_STEP.into()) {
-            let keys = first..entries.min(first + i64::from(FILL_STEP));
-            let puts = keys.map(|key| (PUT, table.record(key, FILL_TEXT_LEN)));
-            for result in table.leader.txn(puts).await? {
-                result?;
+            let end = entries.min(first + i64::from(FILL_STEP));
+            let text = Param::Text("x".repeat(FILL_TEXT_LEN));
+            let params = vec![Param::Integer(first), Param::Integer(end - 1), text];
+            let added = table.leader.execute(FILL, params).await?;
+            if i64::try_from(added)? != end - first {
+                return Err(format!("only {added} rows were added from key {first}").into());
             }
         }
         Ok(table)
@@ -77,11 +86,12 @@ impl Table {
 
         latencies.sort_unstable();
         let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_micros();
+        let longest = latencies.last().map(Duration::as_micros);
         let kind = if matches!(self.request, Request::Write) { "writes" } else { "reads" };
         Ok(json!({
             "clients": clients,
             "answers_per_second": rate,
-            kind: { "p50": percentile(50), "p99": percentile(99) },
+            kind: { "p50": percentile(50), "p99": percentile(99), "max": longest },
         }))
     }
 
@@ -112,11 +122,9 @@ impl Table {
     }
 
     async fn send(&self, number: i64) -> Result<(), Error> {
-        let key = || vec![Param::Integer(number % self.entries)];
+        let key = || vec![self.key(number)];
         let has_one_row = match self.request {
-            Request::Write => {
-                self.leader.execute(PUT, self.record(number, self.payload)).await? == 1
-            }
+            Request::Write => self.leader.execute(PUT, self.record(number)).await? == 1,
             Request::Lookup => {
                 let mut rows = self.leader.query_consistent(GET, key()).await?;
                 rows.first_mut().is_some_and(|row| Record::from(row).text.len() == FILL_TEXT_LEN)
@@ -133,11 +141,16 @@ impl Table {
         Ok(())
     }
 
-    fn record(&self, number: i64, text_len: usize) -> Vec<Param> {
+    fn key(&self, number: i64) -> Param {
+        let key = self.keys.key(number.cast_unsigned(), 0, self.entries.cast_unsigned());
+        Param::Integer(key.cast_signed())
+    }
+
+    fn record(&self, number: i64) -> Vec<Param> {
         vec![
-            Param::Integer(number % self.entries),
+            self.key(number),
             Param::Text("accounting".to_owned()),
-            Param::Text("x".repeat(text_len)),
+            Param::Text("x".repeat(self.payload)),
             Param::Integer(number),
         ]
     }

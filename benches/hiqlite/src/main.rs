@@ -1,6 +1,9 @@
 //! Runs the load of `bench --app record --state tables` on hiqlite. README.md lists what differs.
 
 mod cluster;
+#[path = "../../../examples/bench/keys.rs"]
+#[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
+mod keys;
 mod load;
 
 use std::num::{NonZeroU16, NonZeroU32};
@@ -35,9 +38,12 @@ struct Options {
     /// Concurrent clients, each with one request in flight; a list is run in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,1024")]
     clients: Vec<NonZeroU16>,
-    /// Rows in the table, which the requests use in turn
+    /// Rows in the table
     #[arg(long, value_name = "N", default_value = "1000")]
     entries: NonZeroU32,
+    /// The rows that the requests choose
+    #[arg(long, value_enum, default_value = "sequential")]
+    keys: keys::Keys,
     /// Size of each row's text
     #[arg(long, value_name = "BYTES", default_value = "256")]
     payload: u16,

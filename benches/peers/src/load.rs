@@ -2,6 +2,7 @@
 //!
 //! Connections are spread evenly over the servers, and requests in flight over the connections.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,9 @@ pub(crate) struct Options {
     /// Send gets instead of puts
     #[arg(long)]
     reads: bool,
+    /// First store this many keys, and then choose among them at random (etcd only)
+    #[arg(long, value_name = "N")]
+    entries: Option<NonZeroU64>,
 }
 
 /// Parses a count, and treats 0 as 1.
@@ -85,14 +89,23 @@ async fn servers(options: &Options) -> Result<Vec<String>, String> {
     Err(format!("no server reports the role {wanted:?}"))
 }
 
-/// Runs the load. Returns a line with the rate, p50, p99, failures and the clients' CPU usage.
+/// Runs the load. Returns a line with the rate, p50, p99, failures, the clients' CPU usage and the
+/// longest answer.
 pub(crate) async fn measure(options: &Options) -> Result<String, String> {
     let servers = servers(options).await?;
+    if let Some(entries) = options.entries {
+        if !matches!(options.protocol, Protocol::Etcd) {
+            return Err("--entries needs the protocol etcd".to_owned());
+        }
+        let filled = etcd::fill(&servers[0], entries.get()).await;
+        filled.map_err(|error| format!("cannot store the keys at {}: {error}", servers[0]))?;
+    }
+
     let value = Bytes::from(vec![b'v'; options.bytes]);
     let mut callers = Vec::new();
     for endpoint in servers.iter().cycle().take(options.connections.min(options.outstanding)) {
         callers.push(match options.protocol {
-            Protocol::Etcd => etcd::caller(endpoint, value.clone(), options.reads).await?,
+            Protocol::Etcd => etcd::caller(endpoint, value.clone(), options).await?,
             Protocol::Resp => resp::caller(endpoint, value.clone(), options.reads).await?,
         });
     }
@@ -104,11 +117,13 @@ pub(crate) async fn measure(options: &Options) -> Result<String, String> {
     let latency = measurement.latency.unwrap_or_default();
     let cores = measurement.processor.map_or("?".to_owned(), |shares| format!("{:.2}", shares.own));
     Ok(format!(
-        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {} failed, {cores} cores for the clients",
+        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {} failed, {cores} cores for the clients, \
+         longest {:.3} ms",
         measurement.answers_per_second,
         if options.reads { "gets" } else { "puts" },
         latency.p50 / 1e3,
         latency.p99 / 1e3,
         measurement.errors,
+        latency.max / 1e3,
     ))
 }

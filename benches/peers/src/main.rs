@@ -14,6 +14,9 @@ mod partitions;
 #[path = "../../../examples/consistent-core/src/client.rs"]
 #[allow(dead_code, unreachable_pub, reason = "watches are not measured")]
 mod client;
+#[path = "../../../examples/bench/keys.rs"]
+#[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
+mod keys;
 #[path = "../../../examples/consistent-core/src/messages.rs"]
 #[allow(dead_code, unreachable_pub, reason = "only some are sent")]
 mod messages;

@@ -6,6 +6,8 @@ use std::{io, path::PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
 
+mod adapter_scenario;
+
 /// Keeps one socket file per address in a directory.
 struct UnixSockets(PathBuf);
 
@@ -47,7 +49,7 @@ impl paxos::App for Counter {
 }
 
 #[tokio::main]
-#[allow(clippy::print_stdout, reason = "an example prints")]
+#[allow(clippy::print_stdout, clippy::print_stderr, reason = "an example prints")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = tempfile::tempdir()?;
     let secret = paxos::Secret::generate();
@@ -64,5 +66,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         node.ready().await?;
         println!("the counter is {}", node.execute(1).await?);
     }
-    Ok(())
+    for node in nodes {
+        node.shutdown().await?;
+    }
+
+    // Test a carrier of your own in the same two ways.
+    let sockets = || UnixSockets(root.path().to_owned());
+    let report = paxos::sim::suite::carrier(peers, async |_| sockets()).await;
+    eprintln!("{report}");
+    adapter_scenario::run(peers.map(str::to_owned), |_, settings| settings.carrier(sockets())).await
 }

@@ -4,11 +4,15 @@
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::{collections::BTreeMap, error::Error, net::SocketAddr, net::UdpSocket};
+use std::error::Error;
 
+use paxos::core::membership::Member;
+use paxos::quic::Carrier;
 use paxos::storage::MemoryStorage;
 use paxos::{Batch, ClusterId, Config, Format, GroupId, Membership, Node, ReplicaId, StateMachine};
 
+#[path = "../adapter_scenario/mod.rs"]
+mod adapter_scenario;
 mod transport;
 
 use transport::{FRAME_BYTES_MAX, UdpTransport};
@@ -38,21 +42,20 @@ impl StateMachine for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let ids = [1, 2, 3].map(ReplicaId::new);
-    let mut addresses: BTreeMap<ReplicaId, SocketAddr> = BTreeMap::new();
-    for id in ids {
-        addresses.insert(id, UdpSocket::bind("127.0.0.1:0")?.local_addr()?);
-    }
+    let addresses: [String; 3] = adapter_scenario::free_addresses()?;
+    let member = |(id, address)| Member { addresses: vec![address], ..Member::new(id) };
+    let members: Vec<_> = ids.into_iter().zip(addresses).map(member).collect();
     // Every message must fit in a datagram.
     let bytes = FRAME_BYTES_MAX / 2;
     let config = Config { batch_bytes_max: bytes, page_bytes_max: bytes, ..Config::default() };
     let mut nodes = Vec::new();
     for replica in ids {
         let (cluster, group) = (ClusterId::new(7), GroupId::default());
-        let membership = Membership::voters_only(ids)?;
+        let membership = Membership::majority(members.clone())?;
         let format = Format { cluster, group, replica, membership };
         let node = Node::builder()
-            .storage(MemoryStorage::formatted(format))
-            .transport(UdpTransport::new(replica, addresses.clone()).await?)
+            .storage(MemoryStorage::formatted(format.clone()))
+            .transport(UdpTransport::open(format).await?)
             .config(config.clone());
         nodes.push(node.start(Counter(0)).await?);
     }
@@ -62,5 +65,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for node in nodes {
         node.shutdown().await;
     }
-    Ok(())
+
+    // Under `paxos::open`, founding and joining use TCP, which leaves the UDP port to the adapter.
+    let scenario = adapter_scenario::run(adapter_scenario::free_addresses()?, |_, mut settings| {
+        settings.config.batch_bytes_max = bytes;
+        settings.config.page_bytes_max = bytes;
+        settings.transport([Carrier::Tcp]).transport_adapter(|format, _| UdpTransport::open(format))
+    });
+    scenario.await
 }

@@ -7,13 +7,17 @@ use std::task::{Context, Poll, ready};
 use std::{io, net::SocketAddr, time::Duration, time::Instant};
 
 use paxos::core::ids::{Incarnation, ReplicaId};
-use paxos::core::port::{Channel, Frame, Sent, Transport, TransportCounters, TransportEvent};
+use paxos::core::membership::{FormerMember, Member};
+use paxos::core::port::{
+    Channel, Format, Frame, Sent, Transport, TransportCounters, TransportEvent,
+};
 use tokio::{io::ReadBuf, net::UdpSocket, time::Interval, time::interval};
 
 pub(crate) const FRAME_BYTES_MAX: usize = 60_000;
-/// A datagram's header is the sender's id, its incarnation, and an index into this list.
+/// A datagram's header is the ids of sender and receiver, the sender's incarnation, and an index
+/// into this list.
 const CHANNELS: [Channel; 3] = [Channel::Core, Channel::Host, Channel::Snapshot];
-const HEAD_BYTES: usize = 2 + 8 + 1;
+const HEAD_BYTES: usize = 2 + 2 + 8 + 1;
 /// The channel byte of a keep-alive datagram.
 const HELLO: u8 = 255;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -25,37 +29,60 @@ pub(crate) struct UdpTransport {
     peers: BTreeMap<ReplicaId, SocketAddr>,
     /// The incarnation of each connected peer, and the arrival time of its last datagram.
     links: BTreeMap<ReplicaId, (Incarnation, Instant)>,
+    /// The notice for each removed member.
+    notices: BTreeMap<ReplicaId, Frame>,
     events: VecDeque<TransportEvent>,
     hello: Interval,
 }
 
+/// Returns a member's first address of the form `IP:PORT`.
+fn address_of(member: &Member) -> Result<SocketAddr, String> {
+    let address = member.addresses.iter().find_map(|address| address.parse().ok());
+    address.ok_or_else(|| format!("{} needs an address of the form IP:PORT", member.id))
+}
+
 impl UdpTransport {
-    /// Binds this replica's address in `peers`.
-    pub(crate) async fn new(
-        replica: ReplicaId,
-        peers: BTreeMap<ReplicaId, SocketAddr>,
-    ) -> io::Result<Self> {
-        let socket = UdpSocket::bind(peers[&replica]).await?;
-        let (incarnation, links) = (Incarnation::from_bits(0), BTreeMap::new());
-        let (events, hello) = (VecDeque::new(), interval(SILENCE_MAX / 10));
-        Ok(Self { replica, incarnation, socket, peers, links, events, hello })
+    /// Binds this replica's address in the membership.
+    pub(crate) async fn open(format: Format) -> io::Result<Self> {
+        let members: Vec<_> = format.membership.members().cloned().collect();
+        let own = members.iter().find(|member| member.id == format.replica);
+        let address = address_of(own.ok_or(io::ErrorKind::NotFound)?).map_err(io::Error::other)?;
+        let mut transport = Self {
+            replica: format.replica,
+            incarnation: Incarnation::from_bits(0),
+            socket: UdpSocket::bind(address).await?,
+            peers: BTreeMap::new(),
+            links: BTreeMap::new(),
+            notices: BTreeMap::new(),
+            events: VecDeque::new(),
+            hello: interval(SILENCE_MAX / 10),
+        };
+        transport.set_members(&members);
+        Ok(transport)
     }
 
-    fn send_datagram(&self, to: &SocketAddr, channel: u8, chunks: &[paxos::Bytes]) {
-        let mut datagram = self.replica.number().to_le_bytes().to_vec();
+    fn send_datagram(&self, to: ReplicaId, at: SocketAddr, channel: u8, chunks: &[paxos::Bytes]) {
+        let mut datagram = [self.replica, to].map(|id| id.number().to_le_bytes()).concat();
         datagram.extend(self.incarnation.bits().to_le_bytes());
         datagram.push(channel);
         datagram.extend(chunks.concat());
         // A failed send is just another lost datagram.
-        let _ = self.socket.try_send_to(&datagram, *to);
+        let _ = self.socket.try_send_to(&datagram, at);
     }
 
     /// Turns a datagram into events. Ignores unknown senders and old incarnations.
-    fn receive(&mut self, datagram: &[u8]) -> Option<()> {
-        let (&[a, b, ref bits @ .., channel], body) = datagram.split_first_chunk::<HEAD_BYTES>()?;
-        let peer = ReplicaId::new(u16::from_le_bytes([a, b]));
+    fn receive(&mut self, datagram: &[u8], source: SocketAddr) -> Option<()> {
+        let (&[p0, p1, r0, r1, ref bits @ .., channel], body) =
+            datagram.split_first_chunk::<HEAD_BYTES>()?;
+        let peer = ReplicaId::new(u16::from_le_bytes([p0, p1]));
         let incarnation = Incarnation::from_bits(u64::from_le_bytes(*bits));
-        let known = self.peers.contains_key(&peer) && peer != self.replica;
+        if !self.peers.contains_key(&peer) && channel == HELLO {
+            let notice = self.notices.get(&peer)?;
+            self.send_datagram(peer, source, notice.channel as u8, &notice.chunks);
+        }
+        // A replacement also gets the datagrams for the old id at its address.
+        let known =
+            self.peers.contains_key(&peer) && [r0, r1] == self.replica.number().to_le_bytes();
         if !known || self.links.get(&peer).is_some_and(|(newest, _)| *newest > incarnation) {
             return None;
         }
@@ -72,7 +99,7 @@ impl UdpTransport {
 
     /// Sends keep-alives, and reports a peer that has gone silent.
     fn send_keep_alives(&mut self) {
-        self.peers.values().for_each(|address| self.send_datagram(address, HELLO, &[]));
+        self.peers.iter().for_each(|(peer, at)| self.send_datagram(*peer, *at, HELLO, &[]));
         let silent = self.links.iter().find(|(_, (_, heard))| heard.elapsed() > SILENCE_MAX);
         if let Some(peer) = silent.map(|(peer, _)| *peer) {
             self.links.remove(&peer);
@@ -92,12 +119,32 @@ impl Transport for UdpTransport {
     }
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
-        match self.peers.get(&to).filter(|_| self.links.contains_key(&to)) {
-            _ if frame.len() > FRAME_BYTES_MAX => return Sent::TooLarge,
-            Some(address) => self.send_datagram(address, frame.channel as u8, &frame.chunks),
-            None => return Sent::Down,
+        if frame.len() > FRAME_BYTES_MAX {
+            return Sent::TooLarge;
         }
+        if !self.links.contains_key(&to) {
+            return Sent::Down;
+        }
+        self.send_datagram(to, self.peers[&to], frame.channel as u8, &frame.chunks);
         Sent::Queued
+    }
+
+    fn set_members(&mut self, members: &[Member]) {
+        let peers = members.iter().filter(|member| member.id != self.replica);
+        self.peers = peers.filter_map(|peer| Some((peer.id, address_of(peer).ok()?))).collect();
+        for &peer in self.links.keys().filter(|peer| !self.peers.contains_key(peer)) {
+            let reason = "the peer was removed".to_owned();
+            self.events.push_back(TransportEvent::Down { peer, reason });
+        }
+        self.links.retain(|peer, _| self.peers.contains_key(peer));
+    }
+
+    fn set_former(&mut self, former: &[FormerMember], notice: &Frame) {
+        self.notices = former.iter().map(|former| (former.id, notice.clone())).collect();
+    }
+
+    fn admits(&self, members: &[Member]) -> Result<(), String> {
+        members.iter().try_for_each(|member| address_of(member).map(drop))
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
@@ -109,8 +156,9 @@ impl Transport for UdpTransport {
             }
             let mut datagram = ReadBuf::new(&mut space);
             // An error here refers to an earlier send to an unreachable peer.
-            let _ = ready!(self.socket.poll_recv_from(cx, &mut datagram));
-            self.receive(datagram.filled());
+            if let Ok(source) = ready!(self.socket.poll_recv_from(cx, &mut datagram)) {
+                self.receive(datagram.filled(), source);
+            }
         }
         Poll::Ready(self.events.pop_front())
     }

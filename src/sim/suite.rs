@@ -1,4 +1,4 @@
-//! Conformance tests for implementations of [`Transport`].
+//! Conformance tests for implementations of [`Transport`], and for carriers.
 //!
 //! The tests check the trait's documented contract and use only the trait. The caller supplies
 //! anything else, such as an impostor or a way to silence a replica.
@@ -10,16 +10,36 @@ use core::future::poll_fn;
 use core::task::Poll;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
 
 use bytes::Bytes;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane, Sent, Transport, TransportEvent};
+use tokio::time::Instant;
+
+#[cfg(feature = "quic")]
+mod by_format;
+mod by_id;
+mod frames;
+mod links;
+mod model;
+mod network;
+mod payloads;
+mod report;
+#[cfg(feature = "quic")]
+mod streams;
+
+#[cfg(feature = "quic")]
+pub use by_format::transport_adapter;
+pub use report::Report;
+#[cfg(feature = "quic")]
+pub use streams::carrier;
 
 /// Timeout for every expected event.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Retry interval for frames that may be lost.
 const AGAIN: Duration = Duration::from_millis(20);
+/// How long to wait for something that need not happen.
+const QUIET: Duration = Duration::from_millis(200);
 /// Size of the frames used to fill a lane.
 const FILLING: usize = 16 << 10;
 /// A lane that accepts this many unread bytes counts as unbounded.
@@ -31,35 +51,33 @@ const LANES: [Lane; 3] = [Lane::Control, Lane::Log, Lane::Bulk];
 /// Checks the behaviour that a node requires of every transport:
 ///
 /// - a link comes up once, with the peer's id and incarnation, even if both sides dial at once;
-/// - frames arrive unaltered and with the right sender, though they may be lost or reordered;
-/// - a lost link and a peer's new incarnation are reported;
-/// - oversized frames are rejected.
+/// - frames of any size and number of chunks arrive unaltered, with the right sender and channel,
+///   though they may be lost, duplicated or reordered;
+/// - a lost link and a peer's new incarnation are reported, and each event wakes the node;
+/// - oversized frames are rejected, `send` does not block, and queues are bounded;
+/// - links follow `set_members`.
 ///
 /// `make` returns an unstarted transport for a replica of one cluster. It is called for replicas 1
-/// and 2, and again for replica 2 after its first transport is dropped. Needs a tokio runtime.
+/// to 3, and again for each after its transport is dropped. The members have no addresses or keys.
+/// If replica 3 or such members cause a panic or do not link, the suite goes on without them. It
+/// prints what it could not check to standard error. Needs a tokio runtime.
+///
+/// Prefer `transport_adapter`, which supplies addresses and keys. It also saves the 20 seconds in
+/// which this function finds out that a transport needs `set_members`.
 ///
 /// # Panics
 ///
 /// Panics with a description of the first violated requirement.
 pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
-    let mut pair = Pair::linked(&mut make).await;
-    for from in [ONE, TWO] {
-        for lane in LANES {
-            pair.something_arrives(from, lane).await;
-        }
-    }
+    check_required(&mut make).await;
+}
 
-    let max = pair.end(ONE).frame_bytes_max();
-    if max <= LARGE {
-        let sent = pair.send(ONE, Lane::Log, &vec![7; max + 1]);
-        assert_eq!(sent, Sent::TooLarge, "an oversized frame must be rejected");
-    }
-
-    let stranger = pair.end(ONE).send(ReplicaId::new(999), frame(Lane::Log, None, vec![]));
-    assert_eq!(stranger, Sent::Down, "sending to an unknown replica must return Down");
-    pair.begin_again(&mut make).await;
-    pair.something_arrives(ONE, Lane::Control).await;
-    pair.something_arrives(TWO, Lane::Control).await;
+/// Returns whether the transport links only after `set_members`.
+#[expect(clippy::print_stderr, reason = "the released signatures cannot return the report")]
+async fn check_required<T: Transport>(make: &mut impl AsyncFnMut(ReplicaId) -> T) -> bool {
+    let (report, needs_members) = Box::pin(by_id::run(make)).await;
+    eprintln!("{report}");
+    needs_members
 }
 
 /// Runs [`transport`], then checks the behaviour that a cluster needs to perform well:
@@ -68,14 +86,16 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
 /// - a full lane rejects new frames, does not block other lanes and reports when it has drained;
 /// - frames queued on a lost link are not delivered on the next one.
 ///
-/// Intended for stream-based transports. Takes about a second.
+/// Intended for stream-based transports.
 pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
-    transport(&mut make).await;
-    let mut pair = Pair::linked(&mut make).await;
+    let needs_members = check_required(&mut make).await;
+    let mut pair = Pair::started(&mut make, needs_members).await;
+    pair.are_up().await;
     pair.order_is_kept(ONE).await;
     pair.order_is_kept(TWO).await;
     pair.sizes_are_kept().await;
     pair.a_key_keeps_its_newest().await;
+    pair.other_keys_are_kept().await;
     pair.a_full_lane_says_so().await;
 
     for lane in LANES {
@@ -88,6 +108,7 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
 
     pair.begin_again(&mut make).await;
     pair.order_is_kept(ONE).await;
+    pair.a_full_control_lane_keeps_its_newest().await;
 }
 
 /// Checks that a half-open link is detected and later re-established.
@@ -164,22 +185,41 @@ fn frame(lane: Lane, key: Option<CoalesceKey>, chunks: Vec<Bytes>) -> Frame {
 struct Pair<T> {
     ends: [Option<T>; 2],
     boots: [u32; 2],
+    sets_members: bool,
     /// Buffered events of each end.
     events: [VecDeque<TransportEvent>; 2],
 }
 
 impl<T: Transport> Pair<T> {
     fn of(one: T, two: T) -> Self {
-        Self { ends: [Some(one), Some(two)], boots: [11, 12], events: Default::default() }
+        Self {
+            ends: [Some(one), Some(two)],
+            boots: [11, 12],
+            sets_members: false,
+            events: Default::default(),
+        }
     }
 
+    /// Links a pair, with `set_members` if nothing happens without it.
     async fn linked(make: &mut impl AsyncFnMut(ReplicaId) -> T) -> Self {
+        let mut pair = Self::started(make, false).await;
+        if let Some(event) = pair.soon(ONE, PATIENCE).await {
+            pair.events[ONE].push_front(event);
+        } else {
+            drop(pair);
+            pair = Self::started(make, true).await;
+        }
+        pair.are_up().await;
+        pair
+    }
+
+    async fn started(make: &mut impl AsyncFnMut(ReplicaId) -> T, sets_members: bool) -> Self {
         let mut pair = Self::of(make(id(ONE)).await, make(id(TWO)).await);
+        pair.sets_members = sets_members;
         pair.start(ONE);
         let early = pair.send(ONE, Lane::Log, b"early");
         assert_eq!(early, Sent::Down, "sending before Up must return Down");
         pair.start(TWO);
-        pair.are_up().await;
         pair
     }
 
@@ -194,6 +234,9 @@ impl<T: Transport> Pair<T> {
             id(end),
             "`replica` must return the transport's own id"
         );
+        if self.sets_members {
+            self.end(end).set_members(&by_id::members(2));
+        }
         self.end(end).start(life(boot));
     }
 
@@ -271,32 +314,6 @@ impl<T: Transport> Pair<T> {
         }
     }
 
-    /// Retransmits a frame until it arrives.
-    async fn something_arrives(&mut self, from: usize, lane: Lane) {
-        let sent = format!("from {from} over {lane:?}, with every byte: \0\u{ff}\r\n");
-        let begin = Instant::now();
-        loop {
-            assert!(begin.elapsed() < PATIENCE, "timed out waiting for a frame on {lane:?}");
-            assert_eq!(
-                self.send(from, lane, sent.as_bytes()),
-                Sent::Queued,
-                "the lane must accept the frame"
-            );
-
-            match self.soon(1 - from, AGAIN).await {
-                Some(TransportEvent::Frame { from: sender, channel, bytes }) => {
-                    assert_eq!(sender, id(from), "a frame must name its sender");
-                    // Ignore late frames from an earlier lane.
-                    if channel == channel_of(lane) {
-                        break assert_eq!(bytes, sent.as_bytes(), "a frame must arrive unaltered");
-                    }
-                }
-                Some(event) => panic!("expected a frame: {event:?}"),
-                None => {}
-            }
-        }
-    }
-
     async fn order_is_kept(&mut self, from: usize) {
         let each = 200_u32;
         for number in 0..each {
@@ -352,6 +369,37 @@ impl<T: Transport> Pair<T> {
             let number = number.expect("a frame must arrive unaltered");
             assert!(number > before, "only a newer frame with the same key may replace a frame");
             before = number;
+        }
+    }
+
+    async fn other_keys_are_kept(&mut self) {
+        let keys = [None, Some(0), Some(1), Some(1 << 32)];
+        for lane in LANES {
+            for key in keys {
+                let frame = frame(lane, key.map(CoalesceKey), vec!["keyed".into()]);
+                self.end(ONE).send(id(TWO), frame);
+            }
+        }
+        for _ in 0..LANES.len() * keys.len() {
+            let is_frame =
+                matches!(self.soon(TWO, PATIENCE).await, Some(TransportEvent::Frame { .. }));
+            assert!(is_frame, "a frame may replace only one with the same lane and key");
+        }
+    }
+
+    async fn a_full_control_lane_keeps_its_newest(&mut self) {
+        let rule = "a full control lane must drop its oldest frame";
+        let filling = Bytes::from(vec![0; 1024]);
+        let newest = Bytes::from(vec![1; 1024]);
+        for bytes in core::iter::repeat_n(filling, 10_000).chain([newest.clone()]) {
+            let sent = self.end(ONE).send(id(TWO), frame(Lane::Control, None, vec![bytes]));
+            assert_eq!(sent, Sent::Queued, "{rule}");
+        }
+        loop {
+            let event = self.soon(TWO, PATIENCE).await.expect(rule);
+            if matches!(event, TransportEvent::Frame { bytes, .. } if bytes == newest) {
+                break;
+            }
         }
     }
 

@@ -1,7 +1,6 @@
 //! Runs the conformance suite on every transport, and checks that it catches faulty ones.
 
 use std::collections::BTreeMap;
-use std::net::UdpSocket;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Barrier};
 use std::task::{Context, Poll};
@@ -24,7 +23,7 @@ use crate::udp::UdpTransport;
 const ONE: ReplicaId = ReplicaId::new(1);
 const TWO: ReplicaId = ReplicaId::new(2);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_transport_passes_suite() {
     let network = MemoryNetwork::new();
     suite::lanes(async |replica| network.transport(replica)).await;
@@ -55,16 +54,19 @@ impl Sockets {
         Self { carrier, replicas: replicas.into() }
     }
 
-    /// Binds a replica's transport, with its tasks on `runtime`.
-    async fn end(&self, replica: ReplicaId, runtime: &Handle) -> QuicTransport {
+    fn format(&self, replica: ReplicaId) -> Format {
         let members = self.replicas.iter().map(|(id, (address, identity))| Member {
             id: *id,
             addresses: vec![address.clone()],
             keys: vec![identity.pin()],
         });
         let membership = Membership::majority(members.collect()).unwrap();
-        let format =
-            Format { cluster: ClusterId::new(7), group: GroupId::default(), replica, membership };
+        Format { cluster: ClusterId::new(7), group: GroupId::default(), replica, membership }
+    }
+
+    /// Binds a replica's transport, with its tasks on `runtime`.
+    async fn end(&self, replica: ReplicaId, runtime: &Handle) -> QuicTransport {
+        let format = self.format(replica);
         let begin = Instant::now();
         loop {
             let options =
@@ -83,6 +85,13 @@ impl Sockets {
 
 /// Runs the whole suite over this carrier.
 async fn sockets(carrier: Carrier) {
+    let addresses = [(); 4].map(|()| testkit::free_address().to_string());
+    let open = async |format, key| {
+        QuicTransport::new(QuicOptions::new(&format, key).carrier(carrier))
+            .map_err(std::io::Error::other)
+    };
+    suite::transport_adapter(addresses.each_ref().map(String::as_str), open).await;
+
     let (pair, here) = (Sockets::new(carrier), Handle::current());
     suite::lanes(async |replica| pair.end(replica, &here).await).await;
 
@@ -141,14 +150,13 @@ async fn plain_tcp_transport_passes_suite() {
 
 #[tokio::test]
 async fn documented_transport_passes_basic_suite() {
-    let ids = [1, 2].map(ReplicaId::new);
-    let address = |id| {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        (id, socket.local_addr().unwrap())
-    };
-    let addresses: BTreeMap<_, _> = ids.map(address).into();
-    let make = async |replica| UdpTransport::new(replica, addresses.clone()).await.unwrap();
-    suite::transport(make).await;
+    let addresses = [(); 4].map(|()| testkit::free_address().to_string());
+    let open = async |format, _| UdpTransport::open(format).await;
+    let report = suite::transport_adapter(addresses.each_ref().map(String::as_str), open).await;
+    assert!(!report.to_string().contains("removals"), "{report}");
+
+    let pair = Sockets::new(Carrier::Quic);
+    let make = async |replica| UdpTransport::open(pair.format(replica)).await.unwrap();
     // This transport sends nothing unless polled, and the suite does not poll a silenced end.
     suite::half_open(make, |_| {}).await;
 }
@@ -211,7 +219,7 @@ impl Transport for Flawed {
 }
 
 /// The suite's panic message names the violated requirement.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn suite_catches_each_faulty_transport() {
     for (flaw, words) in [
         (Flaw::AltersFrames, "a frame must arrive unaltered"),

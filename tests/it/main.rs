@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod adapter_catalogue;
 mod admin;
 mod backpressure;
 mod codec;

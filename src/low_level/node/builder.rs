@@ -533,7 +533,6 @@ pub(crate) fn assemble<M: StateMachine>(
     let format = recovered.format.clone();
     let incarnation = recovered.incarnation;
     let last_slot = last_stored(&recovered);
-    let lacks_store = snapshots.is_none();
     let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);

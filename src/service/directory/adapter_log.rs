@@ -30,6 +30,9 @@ use crate::service::directory::{
 use crate::service::error::ServiceError;
 use crate::settings::Adapters;
 
+/// Begins the name of the copy of `storage.json` that a recovery keeps.
+const KEPT_PREFIX: &str = "storage.of-cluster-";
+
 /// The groups in a stopped node's storage adapter.
 pub(crate) struct AdapterLog {
     groups: BTreeMap<GroupId, Recovered>,
@@ -128,6 +131,16 @@ impl Directory {
         self.path.join(REPLICA).join(format!("{ADAPTER_DIR}-{cluster}"))
     }
 
+    /// Returns the clusters from which a recovery has begun. If it was interrupted, that includes
+    /// the current one.
+    pub(super) fn kept_adapter_clusters(&self) -> Vec<ClusterId> {
+        let cluster_of = |name: &str| -> Option<ClusterId> {
+            name.strip_prefix(KEPT_PREFIX)?.strip_suffix(".json")?.parse().ok()
+        };
+        let entries = paxos_env::fs::read_dir(self.path.join(REPLICA)).into_iter().flatten();
+        entries.flatten().filter_map(|entry| cluster_of(entry.file_name().to_str()?)).collect()
+    }
+
     /// Like [`Directory::create_replica`], with the log in the adapter.
     pub(crate) fn restore_into_adapter(
         &self,
@@ -166,7 +179,7 @@ impl Directory {
         if let Some(record) = self.record()?.filter(|record| record.cluster.is_none()) {
             self.update(&Record { cluster: Some(old_cluster), ..record })?;
         }
-        write_json(&home, &format!("{ADAPTER_DIR}.of-cluster-{old_cluster}.json"), &old)
+        write_json(&home, &format!("{KEPT_PREFIX}{old_cluster}.json"), &old)
             .map_err(|error| self.failed(&error))?;
         old.recovering_to = Some(format.cluster);
         self.update_adapter_record(&old)?;

@@ -84,7 +84,8 @@ pub(crate) fn load(
     // An operator who puts the old log back has withdrawn the recovery.
     let is_withdrawn = stored.order_for(format.cluster).is_some();
     if !is_current && !is_withdrawn {
-        for old in kept_clusters(&directory.log()).into_iter().chain(recorded) {
+        let kept = [kept_clusters(&directory.log()), directory.kept_adapter_clusters()];
+        for old in kept.into_iter().flatten().chain(recorded) {
             lineage.add(Order::recovery(old, format.replica));
         }
     }

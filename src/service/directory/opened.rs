@@ -63,12 +63,7 @@ pub(crate) fn open_directory(
     };
 
     let names = Names::of(settings);
-    if let Some(contradiction) = names.contradiction(&stored.names) {
-        return Err(directory.failed(&format!(
-            "{contradiction}; mount this node's own directory, or correct the setting. To \
-             rename it, change `names` in replica/node.json"
-        )));
-    }
+    check_names(&directory, &names, &stored)?;
     let location = directory.location();
     let has_run = stored.codec.is_some() && !stored.is_unstarted;
     let may_be_copy = has_run && (location.is_none() || location != stored.location);
@@ -83,9 +78,6 @@ pub(crate) fn open_directory(
     credentials.check_node().map_err(|reason| ServiceError::Credentials(reason.to_string()))?;
     let listen = match settings.listen.clone().or(stored.listen) {
         Some(listen) => listen,
-        None if settings.adapters.carrier.is_some() => {
-            return Err(SettingsError::missing("listen").into());
-        }
         None => default_listen(settings, format.as_ref())?,
     };
     let record = Record {
@@ -166,6 +158,17 @@ fn interrupted_recovery(directory: &Directory) -> Option<Problem> {
     Some(Problem::warning("recovery_interrupted", cause, remedy))
 }
 
+/// Refuses a directory that has other names than the configured ones.
+fn check_names(directory: &Directory, names: &Names, stored: &Record) -> Result<(), ServiceError> {
+    if let Some(contradiction) = names.contradiction(&stored.names) {
+        return Err(directory.failed(&format!(
+            "{contradiction}; mount this node's own directory, or correct the setting. To \
+             rename it, change `names` in replica/node.json"
+        )));
+    }
+    Ok(())
+}
+
 /// Refuses a directory that was restored from the backup of another application.
 fn check_restored_application(
     directory: &Directory,
@@ -230,6 +233,10 @@ fn transport_names(settings: &Settings, stored: Vec<String>) -> Vec<String> {
 
 /// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
 fn default_listen(settings: &Settings, format: Option<&Format>) -> Result<String, SettingsError> {
+    if settings.adapters.carrier.is_some() {
+        return Err(SettingsError::missing("listen"));
+    }
+
     let own_member =
         format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
     if let Some(address) = own_member.and_then(|own_member| own_member.addresses.first()) {

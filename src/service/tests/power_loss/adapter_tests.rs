@@ -139,6 +139,26 @@ fn repeat_completes_the_recovery_of_an_adapter() {
 }
 
 #[test]
+fn order_of_a_recovery_outlasts_a_start_that_could_not_store_it() {
+    let old = cluster_of(&SURVIVOR, "replica/storage");
+    let disk = SURVIVOR.fork();
+    let start = || open_directory(&settings(), GroupSupport::MainAndCreated).unwrap().0;
+    in_process(|| {
+        on(&disk, || {
+            let before = start().lineage;
+            assert!(before.order_for(old).is_none());
+            recover_with(&settings()).unwrap();
+
+            let first = start();
+            first.directory.store_lineage(&before).unwrap();
+            first.directory.update(&first.record).unwrap();
+            drop(first);
+            assert!(start().lineage.order_for(old).is_some());
+        });
+    });
+}
+
+#[test]
 fn storage_that_is_emptied_after_its_restore_is_refused() {
     let disk = without_node(&TWO_GROUPS);
     in_process(|| {

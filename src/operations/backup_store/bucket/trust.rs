@@ -59,8 +59,9 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
 
+        let chosen = CryptoProvider::get_default().cloned();
         #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = chosen.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
         Self { certificates, roots, provider }
     }
 
@@ -143,5 +144,27 @@ impl ServerCertVerifier for Trust {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+    use super::*;
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the test acts as the program")]
+    fn provider_that_the_program_installed_is_used() {
+        if !testkit::in_child_process(&[]) {
+            return;
+        }
+        let mut provider = CryptoProvider::clone(&Trust::nobody().provider);
+        assert!(provider.cipher_suites.len() > 1);
+        provider.cipher_suites.truncate(1);
+        provider.install_default().unwrap();
+
+        let config = Trust::nobody().into_config().unwrap();
+        assert_eq!(config.crypto_provider().cipher_suites.len(), 1);
     }
 }

@@ -118,7 +118,7 @@ impl Host {
         loop {
             match self.replica.poll_output() {
                 Output::Send { to, message } => {
-                    self.send(to, MESSAGE, &codec::encode(&message).concat())
+                    self.send(to, MESSAGE, &codec::encode(&message).concat());
                 }
                 Output::Persist(batch) => {
                     let durable = self.wal.persist(vec![batch])?.remove(0);
@@ -129,7 +129,7 @@ impl Host {
                 }
                 Output::Apply { slot, value } => self.apply(slot, &value, now())?,
                 Output::SnapshotWanted { from, .. } => {
-                    self.send(Recipients::One(from), SNAPSHOT_WANTED, &[])
+                    self.send(Recipients::One(from), SNAPSHOT_WANTED, &[]);
                 }
                 Output::ReadsReady { .. }
                 | Output::ReadsLost { .. }

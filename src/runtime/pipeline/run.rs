@@ -12,11 +12,12 @@
 
 use std::sync::Arc;
 
+use tracing::Span;
+
 use crate::runtime::pipeline::session::{Numbering, Ticket};
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::ClientError;
-use tracing::Span;
 
 /// The most commands in a run. Their replies are cached as one, so they are also evicted as one.
 pub(crate) const RUN_COMMANDS_MAX: usize = 64;

@@ -79,7 +79,8 @@ fn use_node(node: &AppNode<Counter>) {
     wait_for("a snapshot", || block_on(replica.snapshot()).ok());
     block_on(replica.trim(None)).unwrap();
     block_on(replica.export(dir.path().join("backup"))).unwrap();
-    let serving = block_on(replica.serve_admin(AdminOptions::socket(dir.path().join("admin.sock"))));
+    let serving =
+        block_on(replica.serve_admin(AdminOptions::socket(dir.path().join("admin.sock"))));
     assert!(serving.unwrap().path().exists());
 }
 

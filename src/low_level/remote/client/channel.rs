@@ -67,9 +67,9 @@ impl Connection {
         tokio::spawn(reconnector.run());
 
         linked.await.expect("the task reports its first connection while a client exists")?;
-let wait_permits = Arc::new(Semaphore::new(WAITS_MAX));
-let home = HomeRuntime::current();
-Ok(Self { calls, permits, wait_permits, spares: Spares::default(), home })
+        let wait_permits = Arc::new(Semaphore::new(WAITS_MAX));
+        let home = HomeRuntime::current();
+        Ok(Self { calls, permits, wait_permits, spares: Spares::default(), home })
     }
 
     /// Like [`Channel::call`], without boxing the future.
@@ -90,7 +90,9 @@ Ok(Self { calls, permits, wait_permits, spares: Spares::default(), home })
             Call { kind, deadline, progress, answer, permit, number: None, uncertainty: None };
         self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
 
-if let Ok(Some(outcome)) = self.home.create(|| timeout_at((deadline + GRACE).into(), answered)).await {
+        if let Ok(Some(outcome)) =
+            self.home.create(|| timeout_at((deadline + GRACE).into(), answered)).await
+        {
             return outcome;
         }
         Err(match guard.progress.withdraw() {

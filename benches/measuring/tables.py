@@ -11,6 +11,9 @@ Table = dict[str, Row]
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/performance.md"
+
+# Measured only for a ratio. The page has these loads in other tables.
+REFERENCE_LOADS = {"Only writes", "Only reads", "`Node`, local clients", "`App`, local clients"}
 SUMMED = ("Elections", "Failed")
 
 
@@ -45,10 +48,13 @@ def markdown(table: Table) -> str:
 
 
 def write_table(section: str, table: Table) -> None:
+    shown = {load: row for load, row in table.items() if load not in REFERENCE_LOADS}
+    text = markdown(shown).replace("| Ratio |", "| Median ratio |")
+
     marker = f"<!-- benches/measure {section} -->\n"
     page, count = re.subn(
         re.escape(marker) + r"(\n(\|.*\n)+)?",
-        lambda _: f"{marker}\n{markdown(table)}",
+        lambda _: f"{marker}\n{text}",
         PAGE.read_text(),
     )
     if count != 1:

@@ -384,8 +384,11 @@ fn write_rows(entries: &mut Table<'_>, changes: &[(Bytes, Change)]) -> Result<u6
     let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
     let mut replaced_bytes = 0;
     let mut entry = Vec::new();
+    let mut previous_len = 0;
     for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
-        let previous_len = write_row(entries, key, change.as_ref(), &mut entry)?;
+        // New rows tend to follow new rows, and would be searched for twice.
+        let expects_row = previous_len > 0;
+        previous_len = write_row(entries, key, change.as_ref(), expects_row, &mut entry)?;
         replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
     }
     Ok(replaced_bytes)
@@ -396,6 +399,7 @@ fn write_row(
     entries: &mut Table<'_>,
     key: &[u8],
     row: Option<&Row>,
+    expects_row: bool,
     entry: &mut Vec<u8>,
 ) -> Result<usize, redb::Error> {
     let mut parts = 0;
@@ -413,16 +417,35 @@ fn write_row(
         entry.extend_from_slice(&hash.to_le_bytes());
         entry.extend_from_slice(&len.to_le_bytes());
         entry.extend_from_slice(rest);
-        entries.insert(key, &entry[..])?
+        match expects_row.then(|| overwrite(entries, key, entry)).transpose()?.flatten() {
+            Some(head) => Some(head),
+            None => entries.insert(key, &entry[..])?.map(|old| split_entry(old.value()).0),
+        }
     } else {
-        entries.remove(key)?
+        entries.remove(key)?.map(|old| split_entry(old.value()).0)
     };
 
-    let previous_len = previous.map_or(0, |entry| split_entry(entry.value()).0.len);
+    let previous_len = previous.map_or(0, |head| head.len);
     for index in parts..part_lengths(key, previous_len).count() {
         entries.remove(&part_key(key, index)[..])?;
     }
     Ok(previous_len)
+}
+
+/// Replaces an entry that is at least as long, if there is one, and returns its head. This copies
+/// the pages on its path, which an insert would rebuild entry by entry.
+fn overwrite(entries: &mut Table<'_>, key: &[u8], new: &[u8]) -> Result<Option<Head>, redb::Error> {
+    let Some(mut old) = entries.get_mut(key)? else { return Ok(None) };
+    // Only an insert splits a page, or shrinks one.
+    if !(new.len()..PAGE_BYTES.saturating_sub(key.len() + ROW_OVERHEAD))
+        .contains(&old.value().len())
+    {
+        return Ok(None);
+    }
+
+    let (head, _) = split_entry(old.value());
+    old.insert(new)?;
+    Ok(Some(head))
 }
 
 /// One end of a range.

@@ -452,6 +452,7 @@ mod tests {
             paxos_env::thread::spawn("writer", move || {
                 let mut found = [0; PAGE_BYTES];
                 for byte in (0..=u8::MAX).cycle().take(2000) {
+                    backend.write(offset, &[!byte; PAGE_BYTES]).unwrap();
                     backend.write(offset, &[byte; PAGE_BYTES]).unwrap();
                     backend.read(offset, &mut found).unwrap();
                     assert_eq!(found[0], byte);

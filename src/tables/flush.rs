@@ -63,13 +63,22 @@ impl Limits {
 
     /// Returns whether a flush must begin, or make a step, before the next batch. The room for newer
     /// layers grows with each step, so a batch waits only for work in proportion to its own size.
-    pub(super) fn is_exceeded(self, state: &State, frozen: Option<Frozen>) -> bool {
+    ///
+    /// `batch_rows` is the size of the largest batch in those layers.
+    pub(super) fn is_exceeded(
+        self,
+        state: &State,
+        frozen: Option<Frozen>,
+        batch_rows: usize,
+    ) -> bool {
         let (older, newer) = state.layers.split_at(frozen.map_or(0, |frozen| frozen.layers));
         let Some(room) = self.bytes.checked_sub(memory_bytes(older)) else { return true };
         let by_bytes = fraction(memory_bytes(newer), room.min(self.bytes / 2));
 
         let pages = (state.summary.totals().bytes / REPLACED_SHARE / PAGE_BYTES as u64) as usize;
-        let by_rows = fraction(rows(newer), pages.max(self.rows_min));
+        // A batch that filled the layers by itself would wait for the whole flush.
+        let two_batches = if frozen.is_some() { 2 * batch_rows } else { 0 };
+        let by_rows = fraction(rows(newer), pages.max(self.rows_min).max(two_batches));
 
         let written = frozen.map_or(WHOLE, |frozen| frozen.written);
         by_bytes.max(by_rows) > HEAD_START + written * (WHOLE - HEAD_START) / WHOLE

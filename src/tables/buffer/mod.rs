@@ -40,6 +40,8 @@ struct Current {
     state: State,
     /// Present exactly while the writer has a flush.
     frozen: Option<Frozen>,
+    /// The rows of the largest batch since layers were last frozen.
+    batch_rows: usize,
     /// Whether only a sync may make this state durable. Rule H20.
     defers_durability: bool,
     /// Whether a step has failed. The next batch repeats it, and so gets the file's error.
@@ -108,6 +110,8 @@ impl Buffer {
         current.defers_durability = !may_be_stored;
         current.state.slot = slot;
         current.state.summary = summary;
+        let rows = layer.as_ref().map_or(0, |layer| layer.changes().len());
+        current.batch_rows = current.batch_rows.max(rows);
         current.state.layers.extend(layer);
         current.state.merge_layers(frozen);
         drop(current);
@@ -124,7 +128,8 @@ impl Buffer {
 
     fn is_behind(&self) -> bool {
         let current = self.current();
-        current.has_failed || self.limits.is_exceeded(&current.state, current.frozen)
+        current.has_failed
+            || self.limits.is_exceeded(&current.state, current.frozen, current.batch_rows)
     }
 
     /// Returns whether the caller must now call [`Buffer::continue_flush`] until that returns false.
@@ -174,6 +179,7 @@ impl Buffer {
         // The slots in between had no commands.
         current.state.slot = current.state.slot.max(writer.wanted);
         current.frozen = Some(writer.flush.insert(Flush::of(&current.state)).frozen());
+        current.batch_rows = 0;
         writer.database.defers_durability = current.defers_durability;
         Ok(())
     }

@@ -48,7 +48,7 @@ fn applied(mut state: State, writes: Writes) -> io::Result<State> {
     state.slot = state.slot.next();
     let mut layer = Layer::default();
     for (key, value) in BTreeMap::from_iter(writes) {
-        let row = value.map(|value| Row { value, hash: 0 });
+        let row = value.map(|value| Row { hash: crc32c::crc32c(&value).into(), value });
         let [old, new] = [state.head(&key)?, row.as_ref().map(Row::head)]
             .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
         let table = Arc::make_mut(&mut state.summary).tables.entry(String::new()).or_default();
@@ -97,12 +97,14 @@ impl History {
 
     fn check(&self, state: &State) -> io::Result<()> {
         let mut found = Model::new();
+        let mut totals = Totals::default();
         let mut scan = state.scan(after(None));
         while let Some((key, row)) = scan.next(End::Front)? {
+            totals = totals.plus(Totals::of(&key, row.head()));
             found.insert(key, row.value);
         }
         assert!(found == self.0[state.slot.number() as usize], "the rows of {} differ", state.slot);
-        assert_eq!(state.summary.totals().rows, found.len() as u64);
+        assert_eq!(state.summary.totals(), totals);
         Ok(())
     }
 
@@ -240,6 +242,10 @@ fn only_a_finished_flush_of_a_state_that_may_be_stored_becomes_durable() {
         let buffer = open(DIR, 16 << 20);
         buffer.push(applied(buffer.state(), inserts(0..4200, 1)).unwrap(), may_be_stored).unwrap();
         push(&buffer, inserts(5000..7100, 1));
+        while buffer.state().layers.len() > 1 {
+            assert!(buffer.continue_flush(&|error| panic!("{error}")));
+        }
+        push(&buffer, Writes::new());
         for _ in 0..6 {
             assert!(buffer.continue_flush(&|error| panic!("{error}")));
         }
@@ -271,6 +277,44 @@ fn small_batch_waits_for_one_step_at_most_whatever_the_size_of_the_cache() {
             stored += written;
         }
         assert!(stored > layer_rows);
+    }
+}
+
+#[test]
+fn batch_with_more_rows_than_a_layer_waits_for_part_of_a_flush() {
+    let _mounted = new_disk().attach().mount();
+    // Layers are full at 512 rows.
+    let buffer = open(DIR, 4 << 20);
+    let stored_slot = || buffer.state().reader.unwrap().progress().unwrap().0;
+    for first in (0..6000).step_by(600) {
+        let begun = buffer.writer().as_ref().unwrap().flush.as_ref().and_then(|flush| {
+            let first_row = stored_slot().number() * 600;
+            buffer.state().reader.unwrap().entry(&key(first_row)).unwrap().map(|_| flush.slot)
+        });
+        let allowed = begun.unwrap_or_else(stored_slot);
+
+        push(&buffer, inserts(first..first + 600, 10));
+        assert!(stored_slot() <= allowed, "a batch made all steps of a flush");
+        assert!(buffer.state().slot.number() - stored_slot().number() <= 4, "the layers grow");
+    }
+}
+
+#[test]
+fn rows_that_shrink_grow_or_keep_their_length_are_stored_whole() {
+    let _mounted = new_disk().attach().mount();
+    let mut history = History::new();
+    for (len, byte) in [300, 300, 20, 0, 1500, 9000, 9000, 4200, 10, 3000].into_iter().zip(0..) {
+        let long_keys = (0..3).map(|number| key(number).repeat(400).into());
+        let keys = (0..20).map(key).chain(long_keys);
+        let rows: Model = keys.map(|key| (key, vec![byte; len].into())).collect();
+        history.0.push(rows.clone());
+
+        let buffer = open(DIR, SMALL_CACHE);
+        let before = buffer.state();
+        push(&buffer, rows.into_iter().map(|(key, value)| (key, Some(value))).collect());
+        buffer.sync(Slot::ZERO).unwrap();
+        history.check(&before).unwrap();
+        history.check(&buffer.state()).unwrap();
     }
 }
 
@@ -313,8 +357,38 @@ fn scattered_update_of_a_table_of_twice_the_cache_takes_6_kb_and_3_calls() {
 
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "long: writes a million rows"]
+#[ignore = "load: writes a million rows"]
 fn scattered_update_of_a_million_rows_takes_6_kb_and_under_5_calls() {
     let (bytes, calls) = cost_of_updates(16 << 20, 1_000_000, 60_000);
-    assert!(bytes <= 600_000 && calls <= 450, "100 updates took {bytes} bytes and {calls} calls");
+    assert!(bytes <= 600_000 && calls <= 420, "100 updates took {bytes} bytes and {calls} calls");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "load: writes ten million rows, and must be the first test of its process"]
+fn memory_stays_within_the_cache_at_ten_million_rows() {
+    const CACHE_BYTES: usize = 16 << 20;
+    const ROWS: u64 = 10_000_000;
+    let resident_bytes = || {
+        let status = paxos_env::fs::read_to_string("/proc/self/status").unwrap();
+        let (_, rest) = status.split_once("RssAnon:").unwrap();
+        rest.split_whitespace().next().unwrap().parse::<usize>().unwrap() << 10
+    };
+
+    let mut rng = Rng::new(1, 4);
+    let fill = (0..ROWS).step_by(1000).map(|first| inserts(first..first + 1000, 40));
+    let updates = (0..600).map(|_| inserts((0..100).map(|_| rng.below(ROWS)), 295));
+
+    let dir = tempfile::tempdir().unwrap();
+    let before = resident_bytes();
+    let buffer = open(&dir, CACHE_BYTES);
+    let mut peak = 0;
+    for batch in fill.chain(updates) {
+        push(&buffer, batch);
+        peak = peak.max(resident_bytes().saturating_sub(before));
+    }
+
+    assert_eq!(buffer.state().summary.totals().rows, ROWS);
+    assert!(peak <= CACHE_BYTES, "the tables took {peak} bytes");
+    assert!(peak > CACHE_BYTES / 2, "the tables reused the memory of an earlier test");
 }

@@ -196,8 +196,11 @@ pub(super) fn replace(nodes: &mut [NodeProcess], load: &Load, bytes: u64) -> Out
     let count_before = load.count();
     let pause = Duration::from_millis(if bytes < LARGE { 100 } else { 10 });
     let is_done = AtomicBool::new(false);
+    // A slow copy must not let the writes fill a disk that was sized for the state.
+    let count_max = count_before + (bytes / 8).max(8 * MIB) / RECEIPT_BYTES;
+    let has_enough = || is_done.load(Ordering::Relaxed) || load.count() >= count_max;
     let interrupted_at = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| load.run_until(2, pause, || is_done.load(Ordering::Relaxed)));
+        let writer = scope.spawn(|| load.run_until(2, pause, has_enough));
         let outcome = join_with_a_kill(new, bytes);
         is_done.store(true, Ordering::Relaxed);
         writer.join().expect("the writer does not panic")?;

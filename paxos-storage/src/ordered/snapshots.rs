@@ -45,15 +45,15 @@ impl Snapshots {
     }
 
     /// Returns a new writer of the image, which makes any earlier one fail.
-    fn writer(&self, image: &mut Image) -> Box<Writer> {
+    fn writer(&self, image: &mut Image) -> Writer {
         image.writer += 1;
-        Box::new(Writer {
+        Writer {
             log: Arc::downgrade(&self.0),
             key: image.key,
             number: image.writer,
             buffer: Vec::new(),
             hasher: ImageHasher::new(),
-        })
+        }
     }
 
     fn reader(&self, meta: &SnapshotMeta) -> Result<Option<Reader>, StorageError> {
@@ -72,7 +72,7 @@ impl Snapshots {
             let chunk = image.chunk(number, &mut running(&self.0).ok()?.records).ok()?;
             writer.hasher.update(&chunk);
         }
-        Some(writer)
+        Some(Box::new(writer))
     }
 }
 
@@ -84,7 +84,7 @@ impl SnapshotStore for Snapshots {
     fn create(&mut self, group: GroupId) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let log = &mut *self.lock(group)?;
         log.images.discard(group, &mut log.records, |image| image.state == State::Temporary);
-        Ok(self.writer(log.images.add(group, State::Temporary)))
+        Ok(Box::new(self.writer(log.images.add(group, State::Temporary))))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
@@ -96,7 +96,7 @@ impl SnapshotStore for Snapshots {
         let log = &mut *self.lock(meta.group)?;
         log.images.discard(meta.group, &mut log.records, |image| image.offered().is_some());
         log.commit()?;
-        Ok(self.writer(log.images.add(meta.group, State::Receiving(meta.clone()))))
+        Ok(Box::new(self.writer(log.images.add(meta.group, State::Receiving(meta.clone())))))
     }
 
     fn unfinished(&mut self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {

@@ -88,6 +88,7 @@ impl Waiter {
 }
 
 /// A query with the channel for its answer.
+#[expect(clippy::struct_field_names, reason = "the field is the state machine's query")]
 pub(crate) struct Query<Q, A> {
     pub(crate) query: Q,
     pub(crate) reply_tx: AnswerSender<A>,

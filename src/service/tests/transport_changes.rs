@@ -75,7 +75,7 @@ async fn restart(nodes: &mut [AppNode<Words>], index: usize, settings: Settings)
         said = eventually("a reply", async || other.execute("word".to_owned()).await.ok()).await;
     }
 
-    nodes[index] = start_ready(settings).await;
+    nodes[index] = Box::pin(start_ready(settings)).await;
     assert!(count(&nodes[index], "word").await >= said);
 }
 

@@ -49,9 +49,9 @@ pub(crate) fn linked_program<T: 'static>() -> Option<u64> {
 
 #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
 fn is_in_executable(code: *const ()) -> Option<bool> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let line = std::fs::read_to_string("/proc/self/stat").ok()?;
     // `startcode` and `endcode` are fields 26 and 27 in proc(5). The name is the second.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(23);
+    let mut fields = line.rsplit_once(')')?.1.split_whitespace().skip(23);
     let start: usize = fields.next()?.parse().ok()?;
     let end: usize = fields.next()?.parse().ok()?;
     Some((start..end).contains(&code.addr()))

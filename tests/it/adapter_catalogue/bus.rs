@@ -202,7 +202,7 @@ fn content(mut chunks: Vec<Bytes>, quirk: Quirk) -> Bytes {
         Quirk::SendsOnly1024Chunks => chunks.truncate(1024),
         Quirk::ReversesChunks => chunks.reverse(),
         Quirk::StopsAtEmptyChunk => {
-            chunks.truncate(chunks.iter().position(Bytes::is_empty).unwrap_or(usize::MAX))
+            chunks.truncate(chunks.iter().position(Bytes::is_empty).unwrap_or(usize::MAX));
         }
         _ => {}
     }
@@ -325,7 +325,7 @@ impl BusTransport {
         match quirk {
             Quirk::ReportsFirstPeerAsSender => from = *own.links.keys().next()?,
             Quirk::ChannelFromLane => {
-                channel = [Channel::Core, Channel::Host, Channel::Snapshot][lane as usize]
+                channel = [Channel::Core, Channel::Host, Channel::Snapshot][lane as usize];
             }
             _ => {}
         }
@@ -394,7 +394,7 @@ impl Transport for BusTransport {
                 return Poll::Ready(None);
             }
             (Some(TransportEvent::Down { .. }), Quirk::ResetsCounters) => {
-                self.counters.frames_sent = 0
+                self.counters.frames_sent = 0;
             }
             _ => {}
         }
@@ -412,7 +412,7 @@ impl Transport for BusTransport {
         match self.bus.quirk {
             Quirk::RelinksOnChange => self.bus.relink(),
             Quirk::IgnoresAddedMembers if !old.is_empty() => {
-                members.retain(|new| known(new.id).is_some())
+                members.retain(|new| known(new.id).is_some());
             }
             Quirk::KeepsOldAddress => {
                 members = members.iter().map(|new| known(new.id).unwrap_or(new).clone()).collect();

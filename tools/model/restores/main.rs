@@ -26,12 +26,19 @@ mod service {
         pub(crate) mod description;
         pub(crate) mod orders;
         pub(crate) mod profile;
+        pub(crate) mod transports;
     }
 }
 
 /// The settings that those files read.
 mod settings {
+    pub(crate) struct Adapters {
+        pub(crate) carrier_type: Option<&'static str>,
+        pub(crate) transport_type: Option<&'static str>,
+    }
+
     pub(crate) struct Settings {
+        pub(crate) adapters: Adapters,
         pub(crate) cluster_name: Option<String>,
         pub(crate) application: Option<String>,
     }

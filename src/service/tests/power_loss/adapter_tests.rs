@@ -113,7 +113,7 @@ fn check_interruptions(disk: &SimFs, old: ClusterId, command: fn() -> Outcome<()
                 Ok(found) if found == after => return,
                 Ok(found) => assert_eq!(found, before, "{case}"),
                 Err(error) => {
-                    assert!(error.to_string().contains("repeat the restore"), "{case}: {error}")
+                    assert!(error.to_string().contains("repeat the restore"), "{case}: {error}");
                 }
             }
 

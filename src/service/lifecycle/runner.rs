@@ -47,6 +47,9 @@ use crate::types::error::{StopReason, panic_message};
 const MARK_PAUSE: Duration = Duration::from_secs(1);
 /// Time for the admin endpoint to report the change that removed this node.
 const LAST_ANSWER_DELAY: Duration = Duration::from_millis(200);
+/// A stopping node looks this often whether its disk work has ended, since a disk may hang.
+const RELEASE_ATTEMPTS: u32 = 200;
+const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Stops a service when it is dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
@@ -148,8 +151,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     if let Some(launch) = launch.take_if(|_| state.format.get().is_some())
         && let Err(error) = runner.start_replica(launch).await
     {
-        // The tasks hold the directory's lock.
-        runner.tasks.shutdown().await;
+        runner.stop_tasks().await;
         return Err(error);
     }
     Ok((parts, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
@@ -193,7 +195,18 @@ impl Runner {
         if let Some(node) = self.parts.state.node() {
             node.stopped().await;
         }
+        self.stop_tasks().await;
+    }
+
+    /// Also waits for the disk work that the tasks have begun, which holds the directory's lock.
+    async fn stop_tasks(&mut self) {
         self.tasks.shutdown().await;
+        for _ in 0..RELEASE_ATTEMPTS {
+            if Arc::strong_count(&self.opened.directory) == 1 {
+                return;
+            }
+            sleep(RELEASE_PAUSE).await;
+        }
     }
 
     /// Refuses a copy of a running node's directory, and lets a restored one start if it can do so

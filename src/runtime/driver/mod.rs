@@ -132,6 +132,8 @@ pub(crate) struct Driver {
     transport: Box<dyn Transport>,
     backlog: Backlog,
     in_transit: BTreeMap<ReplicaId, InTransit>,
+    /// The last slot whose value was too large for the transport.
+    unsendable: Option<Slot>,
     commit_delay: CommitDelay,
     snapshot_requests: Vec<snapshot_requests::HeldSnapshotRequest>,
     journal: Journal,

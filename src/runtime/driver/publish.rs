@@ -28,6 +28,7 @@ impl Driver {
         let clock = self.check_clocks();
         self.shared.unapplied.forget_through(status.trimmed);
         self.clear_no_snapshots(status.committed);
+        self.clear_unsendable(status.trimmed);
 
         let disagreeing = status.disagreeing.clone();
         let repairing = status.repairing;

@@ -17,11 +17,14 @@ use paxos_core::output::{Recipients, Role};
 use paxos_core::port::{Frame, Sent};
 use paxos_core::trace::{Delivery, Event};
 
+use crate::base::problem::Problem;
 use crate::runtime::driver::{Driver, packet};
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::backlog::Outgoing;
 use crate::runtime::wire::in_transit::{Exchange, LARGE_BYTES};
 use crate::runtime::wire::router;
+
+const UNSENDABLE: &str = "log_exceeds_frames";
 
 /// Returns the slots whose values a message carries to a voter or a learner.
 fn slots_in(message: &Message) -> Option<RangeInclusive<Slot>> {
@@ -121,7 +124,11 @@ impl Driver {
         let delivery = match self.send_frame_to(to, Outgoing { frame, last_slot }) {
             Sent::Queued => Delivery::Sent,
             Sent::Down => Delivery::Cut,
-            Sent::Full | Sent::TooLarge => Delivery::Full,
+            Sent::Full => Delivery::Full,
+            Sent::TooLarge => {
+                self.report_unsendable(to, message);
+                Delivery::Full
+            }
         };
         if let Some(slots) = slots_in(message).filter(|_| delivery != Delivery::Sent)
             && let Some(in_transit) = self.in_transit.get_mut(&to)
@@ -129,6 +136,25 @@ impl Driver {
             in_transit.forget_through(*slots.end());
         }
         self.trace(now, || Event::Sent { to, delivery, packet: packet(message) });
+    }
+
+    /// Reports values that were logged while the transport took larger frames.
+    #[cold]
+    fn report_unsendable(&mut self, to: ReplicaId, message: &Message) {
+        let Some(last) = slots_in(message).map(|slots| *slots.end()) else { return };
+        self.unsendable = self.unsendable.max(Some(last));
+        self.shared.problems.report(Problem::warning(
+            UNSENDABLE,
+            format!("the log holds commands that are too large for the transport to {to}"),
+            "run `paxosctl snapshot` and `paxosctl trim` on the nodes that are ready, so that it \
+             gets a snapshot instead",
+        ));
+    }
+
+    pub(super) fn clear_unsendable(&mut self, trimmed: Slot) {
+        if self.unsendable.take_if(|slot| *slot <= trimmed).is_some() {
+            self.shared.problems.clear(UNSENDABLE);
+        }
     }
 
     /// Sends one of the node's own frames.

@@ -91,6 +91,7 @@ impl Driver {
             peer_configs: PeerConfigs::new(own_config),
             backlog: Backlog::new(backlog_bytes_max(&config)),
             in_transit: BTreeMap::new(),
+            unsendable: None,
             commit_delay: CommitDelay::default(),
             snapshot_requests: Vec::new(),
             timing: Timing::new(&config, &options),

@@ -49,8 +49,13 @@ pub(crate) fn create_replica(
 pub(super) fn check_kind(directory: &Directory, settings: &Settings) -> Result<(), ServiceError> {
     let cause = match (directory.adapter_record()?, &settings.adapters.storage) {
         (Some(_), Some(_)) | (None, None) => return Ok(()),
-        (Some(_), None) => "its log is in a storage adapter, but the settings have none",
-        (None, Some(_)) => "it has a write-ahead log, but the settings have a storage adapter",
+        (Some(_), None) => {
+            "its log is in a storage adapter, but the settings have none: call `storage_adapter`"
+        }
+        (None, Some(_)) => {
+            "it has a write-ahead log, but the settings have a storage adapter. If `paxosctl` has just \
+             restored it, restore into an empty directory with `RestoreOrder::record_with` instead"
+        }
     };
     Err(directory.failed(&format!("{cause}. To change the storage, {REPLACE}")))
 }

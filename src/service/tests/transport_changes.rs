@@ -18,6 +18,9 @@ use super::*;
 use crate::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
 use crate::service::error::ServiceError;
 
+/// The kind of adapter that refuses large frames.
+const NARROW: u8 = 9;
+
 /// Sends only to members, and so gives no removal notice. Each `KIND` is another adapter.
 struct MembersOnly<const KIND: u8> {
     links: MemoryTransport,
@@ -34,6 +37,9 @@ impl<const KIND: u8> Transport for MembersOnly<KIND> {
     }
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
+        if KIND == NARROW && frame.len() > 100_000 {
+            return Sent::TooLarge;
+        }
         if self.members.contains(&to) { self.links.send(to, frame) } else { Sent::Down }
     }
 
@@ -97,6 +103,34 @@ async fn change_ends(site: &Site, nodes: &[AppNode<Words>]) {
         };
         eventually("the end of the change", has_ended).await;
     }
+}
+
+#[test]
+fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        stop(&old[2..]).await;
+        eventually("a reply", async || old[0].execute("x".repeat(200_000)).await.ok()).await;
+        stop(&old[..2]).await;
+
+        let network = MemoryNetwork::new();
+        let narrow = |node| over::<NARROW>(&network, site.settings(node));
+        let nodes = join_all((0..2).map(|node| start_ready(narrow(node)))).await;
+        let is_named = || {
+            let mut problems = nodes.iter().flat_map(|node| node.problems().list());
+            problems.any(|problem| problem.name == "log_exceeds_frames")
+        };
+        assert!(!is_named());
+
+        let _behind = Box::pin(start(narrow(2))).await;
+        eventually("the warning", async || is_named().then_some(())).await;
+        for node in &nodes {
+            node.node().unwrap().snapshot().await.unwrap();
+            node.node().unwrap().trim(None).await.unwrap();
+        }
+        eventually("its end", async || (!is_named()).then_some(())).await;
+    });
 }
 
 #[test]

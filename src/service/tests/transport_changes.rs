@@ -110,9 +110,10 @@ fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed
     simulate(async {
         let site = Site::new().await;
         let old = site.founded().await;
-        stop(&old[2..]).await;
+        old[2].shutdown().await.unwrap();
         eventually("a reply", async || old[0].execute("x".repeat(200_000)).await.ok()).await;
-        stop(&old[..2]).await;
+        old[1].shutdown().await.unwrap();
+        old[0].shutdown().await.unwrap();
 
         let network = MemoryNetwork::new();
         let narrow = |node| over::<NARROW>(&network, site.settings(node));

@@ -119,7 +119,7 @@ fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed
         let narrow = |node| over::<NARROW>(&network, site.settings(node));
         let nodes = join_all((0..2).map(|node| start_ready(narrow(node)))).await;
         let is_named = || {
-            let mut problems = nodes.iter().flat_map(|node| node.problems().list());
+            let mut problems = nodes.iter().flat_map(|node| node.probes().report().problems);
             problems.any(|problem| problem.name == "log_exceeds_frames")
         };
         assert!(!is_named());

@@ -107,9 +107,13 @@ async fn write_fixture() {
 async fn check_and_finish(root: &Path, dir: &str, address: &str) {
     let on_shelf = || (3..ITEMS).step_by(SHELVES as usize).map(|number| item(number, 1));
     let node = start::<1>(&root.join(dir), address).await;
-    assert_eq!(digest(&node).await, fs::read_to_string(root.join("digest")).unwrap());
+    // A node that starts tries a blocked move again, and repeats its work up to the same row.
+    let stored = fs::read_to_string(root.join("digest")).unwrap();
+    let has_stored_digest = async || (digest(&node).await == stored).then_some(());
+    testkit::eventually("the stored digest", has_stored_digest).await;
     until(&node, |view| view.has_migrated(VISIT) && !view.has_migrated(TO_NAMES)).await;
     until_blocked(&node).await;
+    testkit::eventually("the same digest at the blocked row", has_stored_digest).await;
 
     let found: Vec<_> =
         node.read(|view| view.index(NUMBERED_BY_SHELF).get(&3).collect()).await.unwrap();

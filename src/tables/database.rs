@@ -23,6 +23,7 @@ use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinitio
 
 use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
+use super::page_cache::Replacing;
 use super::rows::{Bounds, Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
 use crate::types::error::panic_message;
@@ -233,8 +234,8 @@ impl Database {
     }
 
     /// Fails if any use of the file has failed.
-    pub(super) fn check(&mut self) -> io::Result<()> {
-        self.file.drain()
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.file.check()
     }
 
     /// Returns a reader of the last commit.
@@ -257,7 +258,6 @@ impl Database {
             Ok(replaced_bytes)
         })?;
 
-        self.file.drain()?;
         if self.file.unsynced_bytes() > UNSYNCED_BYTES_MAX {
             self.file.sync()?;
         }
@@ -379,6 +379,7 @@ fn commit(mut transaction: redb::WriteTransaction, is_durable: bool) -> Result<(
 
 /// Writes sorted changes, and returns an upper bound on the bytes of the pages that they replace.
 fn write_rows(entries: &mut Table<'_>, changes: &[(Bytes, Change)]) -> Result<u64, redb::Error> {
+    let _replacing = Replacing::begin();
     // redb splits a full page in the middle, so ascending keys would leave all pages half
     // empty. Every third row is held back, and then goes into those pages.
     let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));

@@ -6,9 +6,9 @@
 //! - redb gets only bytes that match their checksum.
 //! - redb never overwrites a page of its last durable commit, and every such commit has two phases.
 //!   A crash therefore leaves wrong checksums only on pages that nothing refers to.
-//! - A written page waits in memory at most until it is read, or until the next header, sync or change
-//!   of length. The file thus has the same content at each sync as if no page had waited.
-//! - Cached checksums are written through, and the scrub does not use them.
+//! - A written page waits in memory at most until the next header, sync or change of length.
+//!   The file thus has the same content at each sync as if no page had waited.
+//! - Cached pages and checksums equal the file's, and the scrub does not use them.
 //! - After a failure or [`PageFile::close`], the file is not touched again.
 
 use core::ops::Range;
@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use paxos_env::fs::File;
 
+use super::page_cache::PageCache;
 use super::pending::Pending;
 
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -34,6 +35,8 @@ const SCRUB_PAGES: u64 = 256;
 /// The most pages that one call writes.
 const JOINED_PAGES_MAX: usize = 32;
 const PENDING_BYTES_MAX: usize = 2 << 20;
+/// redb divides its cache into 131 parts, each of which should hold a few pages.
+const REDB_BYTES_MIN: usize = 3 << 19;
 
 /// How a database divides its memory, in bytes. An eighth is left for redb's lists of pages.
 #[derive(Clone, Copy, Debug)]
@@ -41,13 +44,15 @@ pub(super) struct Caches {
     pub(super) redb: usize,
     checksums: usize,
     pending: usize,
+    pages: usize,
 }
 
 impl Caches {
     pub(super) fn within(bytes: usize) -> Self {
         let checksums = bytes / 16;
-        let pending = (bytes / 8).min(PENDING_BYTES_MAX);
-        Self { redb: bytes / 8 * 7 - checksums - pending, checksums, pending }
+        let pending = (bytes / 5).min(PENDING_BYTES_MAX);
+        let redb = (bytes / 8).max(REDB_BYTES_MIN).min(bytes / 2);
+        Self { redb, checksums, pending, pages: bytes - bytes / 8 - checksums - pending - redb }
     }
 }
 
@@ -83,7 +88,9 @@ pub(super) struct PageFile {
     writing: Mutex<()>,
     /// Readers share it while its pages are written.
     pending: RwLock<Pending>,
-    pending_bytes_max: usize,
+    pending_pages_max: usize,
+    /// A page that is pending is newer than its copy here.
+    cache: Mutex<PageCache>,
     unsynced_bytes: AtomicU64,
 }
 
@@ -122,7 +129,8 @@ impl PageFile {
             checksums: (0..=caches.checksums / PAGE_BYTES).map(|_| Mutex::default()).collect(),
             writing: Mutex::default(),
             pending: RwLock::default(),
-            pending_bytes_max: caches.pending,
+            pending_pages_max: caches.pending / PAGE_BYTES,
+            cache: Mutex::new(PageCache::new(caches.pages)),
             unsynced_bytes: AtomicU64::new(0),
         }))
     }
@@ -177,16 +185,23 @@ impl PageFile {
         self.unsynced_bytes.load(Ordering::Relaxed)
     }
 
-    /// Writes the pages that wait. Call it after a commit, before that gets a reader.
-    pub(super) fn drain(&self) -> io::Result<()> {
-        self.with(|file| self.write_pending(file))
+    /// Fails if any use of the file has failed.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.with(|_| Ok(()))
     }
 
-    fn write_pending(&self, file: &File) -> io::Result<()> {
+    /// Writes the pages that wait.
+    pub(super) fn drain(&self) -> io::Result<()> {
+        self.with(|file| self.write_pending(file, 0))
+    }
+
+    /// Writes all but the newest `kept` pages that wait.
+    fn write_pending(&self, file: &File, kept: usize) -> io::Result<()> {
         let _writing = lock(&self.writing);
         let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
+        let written = pending.len().saturating_sub(kept);
         let mut joined = Vec::new();
-        for run in pending.in_order().chunk_by(|a, b| a.0 / RUN_PAGES == b.0 / RUN_PAGES) {
+        for run in pending.oldest(written).chunk_by(|a, b| a.0 / RUN_PAGES == b.0 / RUN_PAGES) {
             let neighbours = run.chunk_by(|a, b| a.0 + 1 == b.0);
             for pages in neighbours.flat_map(|pages| pages.chunks(JOINED_PAGES_MAX)) {
                 joined.clear();
@@ -204,12 +219,13 @@ impl PageFile {
             let mut checksums = self.checksums_around(file, first)?;
             for (page, content) in run {
                 checksums.of(*page, 1).copy_from_slice(&checksum(*page, content));
+                lock(&self.cache).on_written(*page, content);
             }
             file.write_all_at(checksums.of(first, count), locate(first).1)?;
         }
 
         drop(pending);
-        self.pending.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.pending.write().unwrap_or_else(PoisonError::into_inner).remove_oldest(written);
         Ok(())
     }
 
@@ -217,9 +233,10 @@ impl PageFile {
         for (content, page) in pages.chunks(PAGE_BYTES).zip(first..) {
             let writing = lock(&self.writing);
             let mut pending = self.pending.write().unwrap_or_else(PoisonError::into_inner);
-            if !pending.push(page, content, self.pending_bytes_max) {
+            pending.push(page, content);
+            if pending.len() >= self.pending_pages_max {
                 drop((pending, writing));
-                self.write_pending(file)?;
+                self.write_pending(file, self.pending_pages_max / 4 * 3)?;
             }
         }
         Ok(())
@@ -227,13 +244,25 @@ impl PageFile {
 
     fn read_run(&self, file: &File, first: u64, out: &mut [u8]) -> io::Result<()> {
         let count = out.len() / PAGE_BYTES;
-        if self.pending.read().unwrap_or_else(PoisonError::into_inner).has_any(first, count) {
-            self.write_pending(file)?;
+        let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
+        let is_pending = pending.has_any(first, count);
+        if is_pending && pending.read(first, out) {
+            return Ok(());
+        }
+
+        drop(pending);
+        if is_pending {
+            self.write_pending(file, 0)?;
+        } else if count == 1 && lock(&self.cache).read(first, out) {
+            return Ok(());
         }
 
         file.read_exact_at(out, locate(first).0)?;
         verify(first, out, self.checksums_around(file, first)?.of(first, count))?;
         self.note_used(first, count);
+        if count == 1 {
+            lock(&self.cache).on_read(first, out);
+        }
         Ok(())
     }
 
@@ -414,7 +443,7 @@ impl redb::StorageBackend for Backend {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let pages = (len / PAGE).saturating_sub(1);
         self.0.with(|file| {
-            self.0.write_pending(file)?;
+            self.0.write_pending(file, 0)?;
             if let Some((partial, beyond)) =
                 self.0.used().get_mut(pages as usize / 64..).and_then(<[u64]>::split_first_mut)
             {
@@ -437,8 +466,60 @@ impl redb::StorageBackend for Backend {
 #[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use redb::StorageBackend as _;
+    use testkit::Rng;
 
     use super::*;
+    use crate::tables::page_cache::Replacing;
+
+    /// Returns a leaf or a branch, which ends in zeros.
+    fn random_page(rng: &mut Rng) -> Vec<u8> {
+        let mut page = vec![1 + rng.below(2) as u8];
+        page.resize(rng.pick(&[0, 1, 31, 32, 33, 2000, PAGE_BYTES]), rng.below(256) as u8);
+        page.resize(PAGE_BYTES, 0);
+        page
+    }
+
+    #[test]
+    fn reads_get_the_last_write_whatever_is_cached_or_pending() {
+        for (cache_bytes, seed) in [0, 20 << 10, 100 << 10, 400 << 10, 4 << 20].into_iter().zip(0..)
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("pages");
+            let file = paxos_storage::private::create_env_file(&path).unwrap();
+            let backend = Backend(PageFile::new(file, Caches::within(cache_bytes)).unwrap());
+            // The pages lie on both sides of a page of checksums.
+            let base = (RUN_PAGES - 20) * PAGE;
+            let mut model = vec![0; 44 * PAGE_BYTES];
+            backend.set_len(base + model.len() as u64).unwrap();
+            backend.write(base, &model).unwrap();
+
+            let mut rng = Rng::new(seed, 1);
+            for _ in 0..1500 {
+                let _replacing = rng.permille(100).then(Replacing::begin);
+                let start = rng.below(40) * PAGE;
+                let pages = &mut model[start as usize..][..rng.pick(&[1, 1, 1, 2, 4]) * PAGE_BYTES];
+                if rng.permille(10) {
+                    backend.0.drain().unwrap();
+                } else if rng.permille(300) {
+                    for page in pages.chunks_mut(PAGE_BYTES) {
+                        page.copy_from_slice(&random_page(&mut rng));
+                    }
+                    backend.write(base + start, pages).unwrap();
+                } else {
+                    let mut found = vec![9; pages.len()];
+                    backend.read(base + start, &mut found).unwrap();
+                    assert!(found == pages, "a read differs with a cache of {cache_bytes}");
+                }
+            }
+
+            backend.sync_data().unwrap();
+            backend.0.close();
+            let reopened = PageFile::new(File::open(&path).unwrap(), Caches::within(0)).unwrap();
+            let mut found = vec![9; model.len()];
+            Backend(reopened).read(base, &mut found).unwrap();
+            assert!(found == model, "the file differs with a cache of {cache_bytes}");
+        }
+    }
 
     #[test]
     fn no_page_is_lost_when_two_threads_write_and_read() {

@@ -10,8 +10,8 @@ use super::file::PAGE_BYTES;
 use super::rows::{Change, Layer, ROW_WEIGHT, Summary, bytes_of};
 use super::state::State;
 
-/// A step has one row for this much of the cache. Its pages then fit in redb's write buffer, which
-/// would otherwise write them twice.
+/// A step has one row for this much of the cache. Its pages then fit among the pending ones, and
+/// are written only once.
 const CACHE_BYTES_PER_STEP_ROW: usize = 64 << 10;
 /// Every commit writes some pages of its own.
 const STEP_ROWS_MIN: usize = 64;

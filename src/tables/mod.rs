@@ -29,6 +29,7 @@ mod open;
 mod order;
 mod overlay;
 mod pacing;
+mod page_cache;
 mod panics;
 mod pending;
 pub(crate) mod progress;

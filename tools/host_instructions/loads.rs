@@ -47,7 +47,9 @@ pub(crate) enum Kind {
     Lookups,
     /// The writes of `bench --app record --payload 256`, through `connect`
     Records,
-    /// Those writes from local clients, at scattered keys of a table that exceeds its cache
+    /// Those writes from local clients, with `--state tables`
+    Rows,
+    /// The same at scattered keys of a table that exceeds its cache
     Scattered,
 }
 
@@ -78,7 +80,8 @@ impl Load {
             Kind::Open | Kind::Remote => run_script(0, None, Box::pin(self.run_open())),
             Kind::Tables | Kind::Lookups => run_script(0, None, Box::pin(self.run_tables())),
             Kind::Records => run_script(0, None, Box::pin(self.run_records())),
-            Kind::Scattered => run_script(0, None, Box::pin(self.run_scattered())),
+            Kind::Rows => run_script(0, None, Box::pin(self.run_rows(records::ordered_key))),
+            Kind::Scattered => run_script(0, None, Box::pin(self.run_rows(records::scattered_key))),
         }
     }
 
@@ -158,10 +161,10 @@ impl Load {
 
         let client = Box::pin(paxos::connect::<Records>(cluster.settings(index))).await;
         let client = client.expect("the nodes run");
-        self.put(&client.group(), |number| number % 1000).await;
+        self.put(&client.group(), records::ordered_key).await;
     }
 
-    async fn run_scattered(self) {
+    async fn run_rows(self, key: fn(u64) -> u64) {
         let cluster = test_cluster();
         let nodes = cluster.start_tables::<StoredRecords>().await.expect("new nodes start");
         let index = leader(nodes.iter().filter_map(|node| node.node())).await;
@@ -171,7 +174,7 @@ impl Load {
             let puts = (first..first + 500).map(|key| records::put(key, 0)).collect();
             group.execute_all(puts).await.expect("there are no faults");
         }
-        self.put(&group, records::scattered_key).await;
+        self.put(&group, key).await;
     }
 
     async fn put<A: AppType<Request = records::Command>>(

@@ -42,7 +42,7 @@ const LIMITS: [(Load, Counts); 7] = [
 ];
 
 /// The allocations that docs/performance.md promises for a write of a record.
-const PROMISES: [(Kind, u64); 2] = [(Kind::Records, 20), (Kind::Scattered, 35)];
+const PROMISES: [(Kind, u64); 3] = [(Kind::Records, 20), (Kind::Rows, 35), (Kind::Scattered, 35)];
 
 const fn limit(
     kind: Kind,

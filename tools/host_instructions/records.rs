@@ -27,6 +27,11 @@ pub(crate) fn put(key: u64, version: u64) -> Command {
     Command::Put { key, record }
 }
 
+/// Returns the key that `bench` uses by default.
+pub(crate) fn ordered_key(number: u64) -> u64 {
+    number % 1000
+}
+
 /// Returns a key below [`ROWS`] that is far from those of the neighbouring numbers.
 pub(crate) fn scattered_key(number: u64) -> u64 {
     number * 6181 % ROWS

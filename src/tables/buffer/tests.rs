@@ -318,9 +318,9 @@ fn rows_that_shrink_grow_or_keep_their_length_are_stored_whole() {
     }
 }
 
-/// Returns the bytes written and the calls for each 100 scattered updates.
+/// Returns the bytes written and the calls for each 100 scattered updates, of rows that start with `len` bytes.
 #[cfg(target_os = "linux")]
-fn cost_of_updates(cache_bytes: usize, rows: u64, updates: u64) -> (u64, u64) {
+fn cost_of_updates(cache_bytes: usize, rows: u64, len: usize, updates: u64) -> (u64, u64) {
     let counts = || {
         let text = paxos_env::fs::read_to_string("/proc/thread-self/io").unwrap();
         let count = |name: &str| -> u64 {
@@ -332,7 +332,7 @@ fn cost_of_updates(cache_bytes: usize, rows: u64, updates: u64) -> (u64, u64) {
     let dir = tempfile::tempdir().unwrap();
     let buffer = open(&dir, cache_bytes);
     for first in (0..rows).step_by(5000) {
-        push(&buffer, inserts(first..first + 5000, 295));
+        push(&buffer, inserts(first..first + 5000, len));
     }
     buffer.sync(Slot::ZERO).unwrap();
 
@@ -351,16 +351,24 @@ fn cost_of_updates(cache_bytes: usize, rows: u64, updates: u64) -> (u64, u64) {
 #[cfg(target_os = "linux")]
 #[test]
 fn scattered_update_of_a_table_of_twice_the_cache_takes_6_kb_and_3_calls() {
-    let (bytes, calls) = cost_of_updates(8 << 20, 40_000, 5000);
+    let (bytes, calls) = cost_of_updates(8 << 20, 40_000, 295, 5000);
     assert!(bytes <= 600_000 && calls <= 300, "100 updates took {bytes} bytes and {calls} calls");
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "load: writes a million rows"]
-fn scattered_update_of_a_million_rows_takes_6_kb_and_under_5_calls() {
-    let (bytes, calls) = cost_of_updates(16 << 20, 1_000_000, 60_000);
-    assert!(bytes <= 600_000 && calls <= 420, "100 updates took {bytes} bytes and {calls} calls");
+fn scattered_update_of_the_benchmarks_million_rows_takes_6_kb_and_3_calls() {
+    let (bytes, calls) = cost_of_updates(16 << 20, 1_000_000, 80, 300_000);
+    assert!(bytes <= 600_000 && calls <= 300, "100 updates took {bytes} bytes and {calls} calls");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "load: writes a million rows"]
+fn scattered_update_of_a_million_longer_rows_takes_6_kb_and_under_4_calls() {
+    let (bytes, calls) = cost_of_updates(16 << 20, 1_000_000, 295, 120_000);
+    assert!(bytes <= 600_000 && calls <= 335, "100 updates took {bytes} bytes and {calls} calls");
 }
 
 #[cfg(target_os = "linux")]

@@ -8,6 +8,8 @@
 //! depend only on `paxos-core`. See protocol.md §6 and §10. The poll-based receive follows quinn's
 //! `AsyncUdpSocket`.
 
+pub mod ordered;
+
 use core::fmt;
 use core::future::Future;
 use core::pin::Pin;
@@ -269,6 +271,12 @@ pub trait Storage: Send {
     /// that have anything to trim. The default returns none.
     fn groups_to_trim(&self, _bytes_max: u64) -> Vec<GroupId> {
         Vec::new()
+    }
+
+    /// Returns the key-value store under an `OrderedStorage`, so that the storage suite can check it
+    /// directly. Only the suite calls this, in place of [`Storage::recover`].
+    fn ordered_store(&mut self) -> Option<&mut dyn ordered::OrderedStore> {
+        None
     }
 }
 

@@ -20,6 +20,8 @@ use std::sync::{Arc, Mutex};
 
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
+#[doc(inline)]
+pub use paxos_core::port::ordered::{Change, Entry, OrderedStore, StoreError};
 use paxos_core::port::{
     Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
 };
@@ -27,35 +29,6 @@ use paxos_core::port::{
 use self::log::{Log, running};
 use self::records::{Records, failed};
 use self::snapshots::Snapshots;
-
-/// Any error of an [`OrderedStore`].
-pub type StoreError = Box<dyn std::error::Error + Send + Sync>;
-
-/// A key and its value.
-pub type Entry = (Vec<u8>, Vec<u8>);
-
-/// A key and its new value, or `None` to delete it.
-pub type Change = (Vec<u8>, Option<Vec<u8>>);
-
-/// A durable map from bytes to bytes, ordered as Rust orders `[u8]`, that nothing else writes to.
-///
-/// Calls never overlap. They come from several threads, and may block.
-pub trait OrderedStore: Send {
-    /// Makes all changes or none, also if the power fails. Returns `Ok` only when they, and all that
-    /// the store held before, would survive a power loss.
-    ///
-    /// The keys are distinct and ascend. A key to delete may be absent.
-    fn write(&mut self, changes: &[Change]) -> Result<(), StoreError>;
-
-    /// Returns the first `limit` entries with `from <= key < to`, in ascending order.
-    fn scan(&mut self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Entry>, StoreError>;
-
-    /// Returns whether there is space for new commands, as [`Storage::room`] does. Called after each
-    /// write to the log. With the default, a full disk stops the node.
-    fn room(&mut self) -> DiskSpace {
-        DiskSpace::Ample
-    }
-}
 
 /// The [`Storage`] over an [`OrderedStore`].
 pub struct OrderedStorage {
@@ -135,5 +108,10 @@ impl Storage for OrderedStorage {
 
     fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
         running(&self.log).map(|log| log.groups_to_trim(bytes_max)).unwrap_or_default()
+    }
+
+    fn ordered_store(&mut self) -> Option<&mut dyn OrderedStore> {
+        let log = Arc::get_mut(&mut self.log).filter(|_| self.format.is_some())?;
+        Some(log.get_mut().ok()?.records.store())
     }
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
+use paxos_core::port::ordered::OrderedStore;
 use paxos_core::port::{
     Blocking, DiskSpace, Format, Headroom, LoadRange, Loaded, Recovered, SnapshotStore, Storage,
     StorageError,
@@ -97,6 +98,10 @@ impl<F: FileSystem> ScrubbedWal<F> {
 impl<F: FileSystem> Storage for ScrubbedWal<F> {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
         self.wal().recover(nonce)
+    }
+
+    fn ordered_store(&mut self) -> Option<&mut dyn OrderedStore> {
+        None
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {

@@ -173,6 +173,10 @@ impl Records {
         Self { store, index: BTreeMap::new(), sum: 0, staged: BTreeMap::new() }
     }
 
+    pub(super) fn store(&mut self) -> &mut dyn OrderedStore {
+        &mut *self.store
+    }
+
     pub(super) fn room(&mut self) -> DiskSpace {
         self.store.room()
     }

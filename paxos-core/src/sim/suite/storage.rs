@@ -23,6 +23,7 @@ mod harness;
 mod images;
 mod memory;
 mod model;
+mod ordered;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -200,6 +201,8 @@ enum Checked {
     Yes,
     /// The storage or the testbed lacks this method or ability.
     Lacks(&'static str),
+    /// The clause is about another kind of storage.
+    Irrelevant,
 }
 
 type Outcome = Result<Checked, String>;
@@ -242,6 +245,7 @@ fn check<T: Testbed + 'static>(
     for (clause, case) in contract::clauses(rule) {
         match check_clause(rule, clause, *case, &mut testbeds)? {
             Checked::Yes => is_checked = true,
+            Checked::Irrelevant => {}
             Checked::Lacks(what) => unchecked.push(format!("{clause} (needs {what})")),
         }
     }

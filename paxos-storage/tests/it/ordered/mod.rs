@@ -1,6 +1,7 @@
 //! The storage over an ordered key-value store, on a map that can fail.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod catalogue;
 mod damage;
 mod model;
 

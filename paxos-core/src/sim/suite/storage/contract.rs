@@ -1,7 +1,7 @@
 //! The clauses of each rule, with the case that checks each.
 
 use super::harness::MakeTestbed;
-use super::{Checked, Outcome, Rule, cases, faults, groups, images, stores, workload};
+use super::{Checked, Outcome, Rule, cases, faults, groups, images, ordered, stores, workload};
 
 pub(super) const NO_GROUPS: Checked = Checked::Lacks("Storage::create_groups");
 pub(super) const NO_RETIREMENT: Checked =
@@ -13,6 +13,9 @@ pub(super) const NO_FILL: Checked = Checked::Lacks("Testbed::fill");
 pub(super) const NO_DAMAGE: Checked = Checked::Lacks("Testbed::damage");
 
 pub(super) type Case = fn(MakeTestbed<'_>) -> Outcome;
+
+const SCAN: &str =
+    "OrderedStore::scan returns the first `limit` entries with from <= key < to, in bytewise order";
 
 /// The case of a clause that the suite cannot observe.
 const REVIEW: Case = |_| Ok(Checked::Lacks("a review"));
@@ -27,6 +30,9 @@ pub(super) fn clauses(rule: Rule) -> &'static [(&'static str, Case)] {
         ],
         Rule::Proofs => &[("persist returns the proofs in batch order", cases::proofs)],
         Rule::Memory => &[
+            (SCAN, ordered::scans),
+            ("OrderedStore::write makes all changes or none", ordered::atomicity),
+            ("OrderedStore::write durably makes every change, and no other", ordered::writes),
             ("recover returns every write that has a proof", cases::memory),
             ("recover returns the highest ballot, prefixes and clock", workload::maxima),
             ("create_groups durably adds empty groups", groups::creation),

@@ -47,10 +47,14 @@ impl UdpTransport {
         let members: Vec<_> = format.membership.members().cloned().collect();
         let own = members.iter().find(|member| member.id == format.replica);
         let address = address_of(own.ok_or(io::ErrorKind::NotFound)?).map_err(io::Error::other)?;
+        let socket = UdpSocket::bind(address).await.map_err(|error| {
+            let advice = "if the node's own QUIC has that port, set `transport` to tcp";
+            io::Error::new(error.kind(), format!("cannot bind UDP {address}: {error}; {advice}"))
+        })?;
         let mut transport = Self {
             replica: format.replica,
             incarnation: Incarnation::from_bits(0),
-            socket: UdpSocket::bind(address).await?,
+            socket,
             peers: BTreeMap::new(),
             links: BTreeMap::new(),
             notices: BTreeMap::new(),

@@ -129,12 +129,13 @@ impl<T: Transport, F: AsyncFnMut(Format, Identity) -> io::Result<T>> Replicas<F>
         let new = self.member(258, &members[0].addresses[0]);
         let id = new.id;
         network.stop(old).await;
-        network.require_down(old, "`release` must close every link").await;
 
         // Both are members until the new one has caught up.
         members.push(new);
         network.change_members(members.clone());
         network.start(id, self.reopen(id, &members[1..]).await);
+        network.send_until_down(old).await;
+        network.require_down(old, "`release` must close every link").await;
         network.exchange(rule).await;
         network.change_members(members.split_off(1));
         network.exchange(rule).await;

@@ -87,6 +87,22 @@ impl<T: Transport> Network<T> {
         self.stalled = None;
     }
 
+    /// Sends to a replica that has stopped, while its peers have yet to notice. The replica that now
+    /// has its address must not get these frames.
+    #[cfg(feature = "quic")]
+    pub(super) async fn send_until_down(&mut self, stopped: ReplicaId) {
+        for _ in 0..50 {
+            for from in self.peers_of(stopped) {
+                let next = Outgoing::new((from, stopped), Lane::Log, self.payloads.take(32), 1);
+                self.model.permit(next.route, &next.bytes);
+                self.send(from, stopped, next.frame);
+            }
+            if self.wait(AGAIN, self.is_unlinked(stopped)).await {
+                return;
+            }
+        }
+    }
+
     /// Returns whether any frame gets through within `limit`, right or wrong.
     pub(super) async fn carries_within(&mut self, limit: Duration) -> bool {
         let next = Outgoing::new(self.pairs()[0], Lane::Log, self.payloads.take(32), 1);

@@ -25,6 +25,8 @@ pub(super) enum Quirk {
     LinksBeforeMembers,
     SmallFrames,
     Unlimited,
+    NoticesStopsLate,
+    IgnoresFormer,
 
     // Against a rule.
     WrongOwnId,
@@ -76,6 +78,7 @@ pub(super) enum Quirk {
     IdInOneByte,
     KeepsOldAddress,
     OneIdPerAddress,
+    IgnoresReceiver,
     UsesFirstKey,
     KeepsLinkOfOldKey,
     LocksOutNobody,
@@ -98,6 +101,8 @@ struct Station {
     /// Set while it runs.
     started: Option<(Member, Incarnation)>,
     holds_address: bool,
+    /// Set from its stop until its peers notice that.
+    vacated: Option<Vec<String>>,
     members: Vec<Member>,
     former: Vec<ReplicaId>,
     notice: Option<Frame>,
@@ -247,9 +252,11 @@ impl Bus {
                 let is_notified =
                     stations[&peer].former.contains(&at) || quirk == Quirk::NotifiesMembers;
                 let notice = stations[&peer].notice.clone().filter(|_| is_notified);
+                let is_unnoticed = stations[&peer].vacated.is_some();
                 let station = stations.get_mut(&at).unwrap();
                 match link {
                     Some(incarnation) => station.link(peer, incarnation, quirk),
+                    None if is_unnoticed => {}
                     None => station.unlink(peer, quirk),
                 }
                 if let Some(notice) = notice {
@@ -274,8 +281,14 @@ impl BusTransport {
 
     fn push(&self, to: ReplicaId, frame: Frame) -> Sent {
         let mut stations = self.bus.lock();
+        let vacated = stations.get(&to).and_then(|peer| peer.vacated.as_ref());
+        let replacement =
+            vacated.filter(|_| self.bus.quirk == Quirk::IgnoresReceiver).and_then(|old| {
+                let mut running = stations.values().filter_map(|peer| peer.started.as_ref());
+                running.find(|(new, _)| new.addresses == *old).map(|(new, _)| new.id)
+            });
         stations
-            .get_mut(&to)
+            .get_mut(&replacement.unwrap_or(to))
             .map_or(Sent::Down, |peer| peer.push(self.own.id, frame, self.bus.quirk))
     }
 
@@ -426,6 +439,9 @@ impl Transport for BusTransport {
     }
 
     fn set_former(&mut self, former: &[FormerMember], notice: &Frame) {
+        if self.bus.quirk == Quirk::IgnoresFormer {
+            return;
+        }
         self.station(|own| {
             own.former = former.iter().map(|former| former.id).collect();
             own.notice = Some(notice.clone());
@@ -472,9 +488,13 @@ impl Drop for BusTransport {
     fn drop(&mut self) {
         self.station(|own| own.started = None);
         let bus = self.bus.clone();
-        if matches!(bus.quirk, Quirk::MissesQuickRestart | Quirk::RestartsWithoutDown) {
+        let id = self.own.id;
+        let is_late = matches!(bus.quirk, Quirk::NoticesStopsLate | Quirk::IgnoresReceiver);
+        self.station(|own| own.vacated = is_late.then(|| self.own.addresses.clone()));
+        if is_late || matches!(bus.quirk, Quirk::MissesQuickRestart | Quirk::RestartsWithoutDown) {
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(1)).await;
+                bus.lock().get_mut(&id).unwrap().vacated = None;
                 bus.relink();
             });
         } else {

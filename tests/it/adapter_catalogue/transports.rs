@@ -64,6 +64,7 @@ const WITH_ADDRESSES: &[(Quirk, &str)] = &[
     (Quirk::IdInOneByte, "Up must name the peer"),
     (Quirk::KeepsOldAddress, "new address"),
     (Quirk::OneIdPerAddress, "new id at an old address"),
+    (Quirk::IgnoresReceiver, "only the replica that it was sent to"),
     (Quirk::UsesFirstKey, "each listed key"),
     (Quirk::KeepsLinkOfOldKey, "no longer listed"),
     (Quirk::LocksOutNobody, "`locked_out_by` must list"),
@@ -127,6 +128,7 @@ async fn unusual_transports_pass() {
         Quirk::LinksBeforeMembers,
         Quirk::SmallFrames,
         Quirk::Unlimited,
+        Quirk::NoticesStopsLate,
     ] {
         by_id(quirk).await;
         let report = by_format(quirk).await.to_string();
@@ -154,4 +156,10 @@ async fn caller_that_makes_only_the_released_three_transports_passes() {
     let mut ends = [1, 2, 2].map(|id| network.transport(ReplicaId::new(id))).into_iter();
     suite::transport(async |_| ends.next().unwrap()).await;
     assert_eq!(ends.len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transport_without_the_optional_notice_passes_and_the_report_says_so() {
+    let report = by_format(Quirk::IgnoresFormer).await;
+    assert!(report.unchecked().iter().any(|line| line.contains("`set_former`")), "{report}");
 }

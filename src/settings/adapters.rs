@@ -104,8 +104,8 @@ impl Settings {
     /// | keep to `host.log_bytes` | [`Storage::groups_to_trim`] |
     /// | trim before the disk is full | that and [`Storage::headroom`] |
     ///
-    /// The node refuses a storage that is another replica's, was emptied, or is a copy from before
-    /// its last start. A directory keeps the kind of storage that it was created with, but the nodes
+    /// The node refuses a storage that is another replica's, was emptied, or is an earlier copy of
+    /// its own. A directory keeps the kind of storage that it was created with, but the nodes
     /// of a cluster may differ. `paxosctl` cannot open the storage, so the program restores with
     /// [`crate::service::RestoreOrder::record_with`], and recovers with
     /// [`crate::service::Survivors::inspect_with`].

@@ -67,6 +67,9 @@ pub(crate) fn found(
         return Err(BackupError::SameCluster(cluster));
     }
 
+    // The snapshot is written before the log, and must not end up in a storage that is in use.
+    Bootstrap::begin(recovered.clone(), None).map_err(BackupError::Founding)?;
+
     let filled = fill(&mut storage, recovered, copy)?;
     let snapshot = filled.snapshot.as_ref().map(SnapshotInfo::of);
     Ok(Founded { cluster, snapshot, last: filled.committed })

@@ -175,6 +175,22 @@ impl RestoreOrder {
         if self.is_first { self.directory.withdraw_restore_order() } else { Ok(()) }
     }
 
+    /// Reports an export that cannot be opened. Unless it is missing, it may be a damaged or partly
+    /// copied backup, so the order stays.
+    pub(super) fn refuse_export(self, error: &BackupError) -> ServiceError {
+        let is_missing = matches!(error, BackupError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
+        if is_missing && self.is_first {
+            return self
+                .withdraw()
+                .err()
+                .unwrap_or_else(|| ServiceError::Backup(error.to_string()));
+        }
+
+        let dir = self.directory.path().display();
+        let remedy = self.directory.restore_remedy();
+        ServiceError::Backup(format!("{error}. No node starts in {dir} until you {remedy}"))
+    }
+
     /// Names the cluster that the data came from, for a backup that a tool has converted.
     pub fn replaces(&mut self, cluster: ClusterId) {
         self.lineage.add(Order::restore(cluster));

@@ -60,7 +60,7 @@ impl AdapterLog {
         let Some(mut storage) = storage::open_adapter(directory, adapters, false)? else {
             return Ok(None);
         };
-        let all = storage.recover(random::next_u64() as u32).map_err(failed)?;
+        let all = storage.recover_in(directory, random::next_u64() as u32)?;
         let mut snapshots = storage.snapshots();
 
         let mut heads = BTreeMap::new();
@@ -76,7 +76,7 @@ impl AdapterLog {
             groups: all.into_iter().map(|recovered| (recovered.format.group, recovered)).collect(),
             selected: record.format.group,
             heads,
-            handles: Mutex::new(Handles { snapshots, storage }),
+            handles: Mutex::new(Handles { snapshots, storage: Box::new(storage) }),
             directory: Arc::clone(directory),
         }))
     }

@@ -11,7 +11,7 @@
 //! DIR/deleted-replica/   that replica, while it is being deleted
 //! ```
 //!
-//! With a storage adapter, `storage.json` and `storage/` take the place of `data/`.
+//! With a storage adapter, `storage.json`, `storage.marks` and `storage/` take the place of `data/`.
 //!
 //! # Invariants
 //!
@@ -23,6 +23,7 @@ pub(super) mod adapter_log;
 pub(super) mod credentials;
 mod held_groups;
 pub(super) mod lineage_store;
+mod marks;
 pub(super) mod opened;
 pub(super) mod state_dir;
 pub(super) mod stopped;
@@ -454,11 +455,16 @@ impl Directory {
         if !self.has_file(RESTORE_ORDER)? {
             return Ok(());
         }
-        Err(self.failed(&format!(
-            "a restore into it has not finished; repeat the restore command, such as `paxosctl \
-             restore`. To start without the backup's data instead, delete {}",
+        Err(self.failed(&format!("a restore into it has not finished; {}", self.restore_remedy())))
+    }
+
+    /// Returns the ways out of an unfinished restore.
+    pub(crate) fn restore_remedy(&self) -> String {
+        format!(
+            "repeat the restore command, such as `paxosctl restore`. To start without the backup's \
+             data instead, delete {}",
             self.path.join(PENDING).join(RESTORE_ORDER).display()
-        )))
+        )
     }
 
     pub(crate) fn has_grown(&self) -> bool {

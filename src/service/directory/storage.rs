@@ -7,13 +7,14 @@
 //!
 //! - A replica runs only on a storage whose incarnation succeeds the recorded one, so it never votes
 //!   after its storage was emptied (rule J4).
-//! - No replica runs on a storage that lacks a recorded group.
+//! - No replica runs on a storage that lacks a recorded group, or a marked write.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, Slot};
+use paxos_core::port::ordered::OrderedStore;
 use paxos_core::port::{
     Blocking, DiskSpace, Format, Headroom, LoadRange, Loaded, Recovered, SnapshotStore, Storage,
     StorageError,
@@ -22,7 +23,8 @@ use paxos_storage::Wal;
 use paxos_storage::scrub::Scrubber;
 
 use crate::service::blocking::blocking;
-use crate::service::directory::{AdapterRecord, Directory, Record};
+use crate::service::directory::marks::{self, MARKS, Marks};
+use crate::service::directory::{AdapterRecord, Directory, REPLICA, Record};
 use crate::service::error::ServiceError;
 use crate::settings::{Adapters, Settings};
 use crate::types::error::StartError;
@@ -74,7 +76,7 @@ pub(crate) async fn open(
 
     blocking(move || -> Result<(Box<dyn Storage>, _), _> {
         if let Some(storage) = open_adapter(&directory, &adapters, needs_groups)? {
-            return Ok((storage, None));
+            return Ok((Box::new(storage), None));
         }
 
         let wal = Wal::open(directory.log(), &format, options);
@@ -89,7 +91,7 @@ pub(super) fn open_adapter(
     directory: &Arc<Directory>,
     adapters: &Adapters,
     needs_groups: bool,
-) -> Result<Option<Box<dyn Storage>>, ServiceError> {
+) -> Result<Option<CheckedStorage>, ServiceError> {
     let Some((open, record)) = adapters.storage.as_ref().zip(directory.adapter_record()?) else {
         return Ok(None);
     };
@@ -97,13 +99,15 @@ pub(super) fn open_adapter(
     let dir = directory.adapter_dir(record.format.cluster)?;
     let storage = (open.0)(&dir, &record.format).map_err(StartError::Storage)?;
     let directory = Arc::downgrade(directory);
-    Ok(Some(Box::new(CheckedStorage { storage, record, needs_groups, directory })))
+    Ok(Some(CheckedStorage { storage, record, marks: None, needs_groups, directory }))
 }
 
 /// An adapter whose recovery is checked against the directory.
-struct CheckedStorage {
+pub(super) struct CheckedStorage {
     storage: Box<dyn Storage>,
     record: AdapterRecord,
+    /// `None` until the recovery has passed the checks.
+    marks: Option<Marks>,
     /// Whether the program can create groups.
     needs_groups: bool,
     /// Weak, so that the directory is unlocked when the node stops.
@@ -111,6 +115,17 @@ struct CheckedStorage {
 }
 
 impl CheckedStorage {
+    /// Like [`Storage::recover`], with errors that all name the directory.
+    pub(super) fn recover_in(
+        &mut self,
+        directory: &Directory,
+        nonce: u32,
+    ) -> Result<Vec<Recovered>, ServiceError> {
+        let groups = self.storage.recover(nonce).map_err(|error| directory.failed(&error))?;
+        self.check(directory, &groups)?;
+        Ok(groups)
+    }
+
     fn check(&mut self, directory: &Directory, groups: &[Recovered]) -> Result<(), ServiceError> {
         let Format { cluster, group, replica, .. } = self.record.format;
         let own = groups.iter().find(|recovered| {
@@ -146,8 +161,24 @@ impl CheckedStorage {
             )));
         }
 
+        let home = directory.path().join(REPLICA);
+        let failed =
+            |error: std::io::Error| directory.failed(&format!("{REPLICA}/{MARKS}: {error}"));
+        if let Some(last) = self.record.incarnation.map(Incarnation::from_bits)
+            && let Some(group) = marks::find_outdated(&home, last, groups).map_err(failed)?
+        {
+            return Err(directory.failed(&format!(
+                "the storage adapter lacks writes that it had acknowledged in {group}, so it may \
+                 have forgotten votes. If its files were replaced or removed, put the newest ones \
+                 back; otherwise {REPLACE}"
+            )));
+        }
+
+        // The old marks are needed until the record rules out every copy of their run.
         self.record.incarnation = Some(incarnation.bits());
-        directory.update_adapter_record(&self.record)
+        directory.update_adapter_record(&self.record)?;
+        self.marks = Some(Marks::create(&home, groups).map_err(failed)?);
+        Ok(())
     }
 
     fn save_groups(&self) -> std::io::Result<()> {
@@ -179,7 +210,8 @@ impl Storage for CheckedStorage {
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
-        self.storage.persist(batches)
+        let marks = self.marks.as_mut().ok_or(StorageError::Poisoned)?;
+        marks.record(batches, |batches| self.storage.persist(batches))
     }
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
@@ -212,6 +244,7 @@ impl Storage for CheckedStorage {
 
     fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         let created = self.storage.create_groups(formats)?;
+        self.marks.as_mut().ok_or(StorageError::Poisoned)?.add(&created);
         self.record.groups.add(formats);
         let what = "cannot record the new groups".to_owned();
         self.save_groups().map_err(|source| StorageError::Io { what, source })?;
@@ -231,5 +264,9 @@ impl Storage for CheckedStorage {
 
     fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
         self.storage.groups_to_trim(bytes_max)
+    }
+
+    fn ordered_store(&mut self) -> Option<&mut dyn OrderedStore> {
+        self.storage.ordered_store()
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use super::support::nodes::{copy, loses_conflict, refusal};
 use super::*;
 use crate::operations::backup::{self, Backup};
+use crate::operations::backup_store::BackupOptions;
 use crate::service::lineage::rivals::RIVAL_MEMORY;
 use crate::service::lineage::supersede;
 use crate::service::protocol::orders::{Lineage, Order};
@@ -438,6 +439,29 @@ fn unfinished_restore_keeps_the_node_from_starting_empty() {
 
         drop(record());
         record().withdraw().unwrap();
+        assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
+    });
+}
+
+#[test]
+fn missing_export_leaves_no_order_and_an_unusable_one_names_the_way_out() {
+    simulate(async {
+        let site = Site::new().await;
+        let file = site.dir(0).with_file_name("export");
+        let options = BackupOptions::default();
+        let progress = backup::Progress::default();
+        let fail = async || {
+            let order = RestoreOrder::record(&site.dir(0), &site.addresses[0]).unwrap();
+            let restoring = order.restore_from(file.to_str().unwrap(), &options, None, &progress);
+            Box::pin(restoring).await.unwrap_err().to_string()
+        };
+        assert!(!fail().await.contains("restore-ordered"));
+        site.open(0).await.shutdown().await.unwrap();
+
+        fs::write(&file, backup::MAGIC).unwrap();
+        assert!(fail().await.contains("restore-ordered"));
+        fs::remove_file(&file).unwrap();
+        assert!(fail().await.contains("restore-ordered"));
         assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
     });
 }

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use futures::FutureExt as _;
 use paxos_core::ids::{ClusterId, GroupId, Slot};
+use paxos_core::port::{Format, Storage as _};
 use paxos_env::fs;
 use paxos_storage::Wal;
 use paxos_storage::sim::SimFs;
@@ -21,6 +22,8 @@ use crate::operations::backup::stopped::StoppedLog as _;
 use crate::operations::backup_store::BackupOptions;
 use crate::service::directory::adapter_log::AdapterLog;
 use crate::service::directory::opened::{GroupSupport, open_directory};
+use crate::service::tests::support::groups::{add, create};
+use crate::service::tests::support::simulation::copy_files;
 use crate::service::{RestoreOrder, Survivors};
 use crate::settings::Settings;
 use crate::sim::cluster::world::World;
@@ -44,9 +47,13 @@ fn settings() -> Settings {
 }
 
 fn restore() -> Outcome<()> {
+    restore_with(&settings())
+}
+
+fn restore_with(settings: &Settings) -> Outcome<()> {
     let options = BackupOptions::default();
     let progress = Progress::default();
-    let order = RestoreOrder::record_with(&settings(), ADDRESS)?;
+    let order = RestoreOrder::record_with(settings, ADDRESS)?;
     let restoring = Box::pin(order.restore_url(BACKUPS, &options, None, &progress));
 
     let runtime =
@@ -180,4 +187,64 @@ fn recovery_keeps_the_data_of_an_adapter_that_opens_the_old_storage_again() {
     let error = in_process(|| on(&disk, || recover_with(&fixed))).unwrap_err();
     assert!(error.to_string().contains("needs an empty place"), "{error}");
     run_node_with(fixed, &disk, assert_has_both_groups);
+}
+
+#[test]
+fn storage_that_is_put_back_within_its_last_run_is_refused_until_the_newest_returns() {
+    let storage = path("replica/storage");
+    let disk = run_node_with(settings(), &SURVIVOR, async |node| {
+        create(&node.host(), [8], "sum").await;
+        copy_files(&storage, Path::new("/var/earlier"));
+        add(&node.host(), 8, 1).await;
+    });
+
+    in_process(|| {
+        on(&disk, || {
+            fs::rename(&storage, "/var/newest").unwrap();
+            fs::rename("/var/earlier", &storage).unwrap();
+            for _ in 0..3 {
+                let error = recover_with(&settings()).unwrap_err().to_string();
+                assert!(error.contains("lacks writes that it had acknowledged"), "{error}");
+                assert_eq!(error.matches("cannot use directory").count(), 1, "{error}");
+            }
+
+            fs::remove_dir_all(&storage).unwrap();
+            fs::rename("/var/newest", &storage).unwrap();
+        });
+    });
+    run_node_with(settings(), &disk, assert_has_both_groups);
+}
+
+#[test]
+fn restore_and_recovery_refuse_a_used_place_before_they_write_to_it() {
+    const PLACE: &str = "/var/place";
+    let old = on(&TWO_GROUPS.fork(), || Wal::format_of(path("replica/data"))).unwrap();
+    let foreign = Format { cluster: ClusterId::new(1), ..old };
+    let open_place = move || Wal::open_or_format(PLACE, &foreign, settings().wal);
+    let open_new = open_place.clone();
+    let outside = settings().storage_adapter(move |dir, format| {
+        if Wal::format_of(dir).is_ok() {
+            Wal::open(dir, format, settings().wal)
+        } else {
+            open_new()
+        }
+    });
+
+    let check = |disk: SimFs, command: fn(&Settings) -> Outcome<()>| {
+        in_process(|| {
+            on(&disk, || {
+                let mut before = open_place().unwrap().recover(1).unwrap();
+                let error = command(&outside).unwrap_err();
+                assert!(error.to_string().contains("needs an empty place"), "{error}");
+
+                let after = open_place().unwrap().recover(1).unwrap();
+                before[0].start = after[0].start;
+                before[0].incarnation = after[0].incarnation;
+                assert_eq!(after, before);
+                command(&settings()).unwrap();
+            });
+        });
+    };
+    check(without_node(&TWO_GROUPS), restore_with);
+    check(SURVIVOR.fork(), recover_with);
 }

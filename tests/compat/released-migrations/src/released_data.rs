@@ -6,13 +6,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
 
 use paxos::archive::{BackupOptions, StoredBackup};
 use paxos::backup::Progress;
 use paxos::service::restore_stored;
-use paxos::tables::{Tables, View};
-use paxos::{AppNode, Secret, Settings};
+use paxos::tables::{AnyIndex, AnyTable, Migration, Tables, Transaction, View};
+use paxos::{AppNode, Context, Secret, Settings, TableApp};
 use testkit::{PATIENCE, free_address};
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +22,7 @@ use crate::stock::{
     TO_NAMES, VISIT,
 };
 
-type Node<const LEVEL: u32 = 1> = AppNode<Tables<Stock<LEVEL>>>;
+type Node<A = Stock<1>> = AppNode<Tables<A>>;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/3e67d573/stock.tar.gz");
 const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
@@ -34,12 +35,12 @@ fn item(number: u64, visits: u64) -> Item {
     Item { name: format!("item-{number:03}"), shelf: number % SHELVES, visits }
 }
 
-async fn start<const LEVEL: u32>(dir: &Path, address: &str) -> Node<LEVEL> {
+async fn start<A: TableApp>(dir: &Path, address: &str) -> Node<A> {
     let mut settings = Settings::new(dir, [address], SECRET.parse::<Secret>().unwrap());
     settings.wal.segment_bytes = 256 << 10;
     settings.node.request_timeout = PATIENCE;
 
-    let node = paxos::open_tables::<Stock<LEVEL>>(settings.listen(address)).await.unwrap();
+    let node = paxos::open_tables::<A>(settings.listen(address)).await.unwrap();
     timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
     node
 }
@@ -76,7 +77,7 @@ async fn write_fixture() {
         let status = testkit::command(program).args(arguments).current_dir(&root).status();
         assert!(status.unwrap().success(), "{program} {arguments:?}");
     };
-    let node = start::<0>(&root.join("stopped"), "127.0.0.1:30781").await;
+    let node = start::<Stock<0>>(&root.join("stopped"), "127.0.0.1:30781").await;
 
     let mut items: Vec<_> = (0..ITEMS).map(|number| (number, item(number, 0))).collect();
     items[DUPLICATE as usize].1.name = item(0, 0).name;
@@ -84,7 +85,7 @@ async fn write_fixture() {
     node.shutdown().await.unwrap();
     drop(node);
 
-    let node = start::<1>(&root.join("stopped"), "127.0.0.1:30781").await;
+    let node = start::<Stock<1>>(&root.join("stopped"), "127.0.0.1:30781").await;
     run("paxosctl", &["snapshot", "stopped"]);
     run("paxosctl", &["trim", "stopped"]);
 
@@ -103,16 +104,71 @@ async fn write_fixture() {
     node.shutdown().await.unwrap();
 }
 
+async fn restore(root: &Path, address: &str) {
+    let url = format!("file://{}/backups", root.display());
+    let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
+    backup.verify().await.unwrap();
+    restore_stored(&backup, &root.join("restored"), address, &Progress::default()).await.unwrap();
+}
+
+/// The digest of the first state that includes the release's last command, which fired a timer.
+static LOADED_DIGEST: Mutex<Option<u128>> = Mutex::new(None);
+
+/// A [`Stock`] that sets [`LOADED_DIGEST`].
+///
+/// A node repeats a blocked move from its first row, which would replace rows that it had misread.
+/// A read can come too late for that, but the node asks for the next timer before each step.
+struct Observed;
+
+impl TableApp for Observed {
+    type Command = Command;
+    type Reply = ();
+    type Error = String;
+    const LEVEL: u32 = 1;
+    const TABLES: &[&dyn AnyTable] = Stock::<1>::TABLES;
+    const INDEXES: &[&dyn AnyIndex] = Stock::<1>::INDEXES;
+    const MIGRATIONS: &[&dyn Migration] = Stock::<1>::MIGRATIONS;
+
+    fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<(), String> {
+        Stock::<1>::apply(tx, cx, command)
+    }
+
+    fn next_timer(view: &View) -> Option<(SystemTime, Command)> {
+        if view.len(FIRED) > 0 {
+            LOADED_DIGEST.lock().unwrap().get_or_insert(view.digest(&[&NUMBERED, &NAMED]));
+        }
+        Stock::<1>::next_timer(view)
+    }
+}
+
+#[tokio::test]
+async fn each_node_loads_exactly_the_stored_rows() {
+    let root = testkit::unpack(ARCHIVE);
+    let stored: u128 = fs::read_to_string(root.path().join("digest")).unwrap().parse().unwrap();
+
+    for dir in ["stopped", "killed", "restored"] {
+        let address = free_address().to_string();
+        if dir == "restored" {
+            restore(root.path(), &address).await;
+        }
+
+        let node = start::<Observed>(&root.path().join(dir), &address).await;
+        testkit::eventually("a loaded state", async || *LOADED_DIGEST.lock().unwrap()).await;
+        node.shutdown().await.unwrap();
+        assert_eq!(LOADED_DIGEST.lock().unwrap().take(), Some(stored), "{dir}");
+    }
+}
+
 /// Checks the stored state, lets the timer and the move finish, and checks that after a restart.
 async fn check_and_finish(root: &Path, dir: &str, address: &str) {
     let on_shelf = || (3..ITEMS).step_by(SHELVES as usize).map(|number| item(number, 1));
-    let node = start::<1>(&root.join(dir), address).await;
-    // A node that starts tries a blocked move again, and repeats its work up to the same row.
-    let stored = fs::read_to_string(root.join("digest")).unwrap();
-    let has_stored_digest = async || (digest(&node).await == stored).then_some(());
-    testkit::eventually("the stored digest", has_stored_digest).await;
+    let node = start::<Stock<1>>(&root.join(dir), address).await;
     until(&node, |view| view.has_migrated(VISIT) && !view.has_migrated(TO_NAMES)).await;
     until_blocked(&node).await;
+
+    // The node may be repeating the move, up to the same row.
+    let stored = fs::read_to_string(root.join("digest")).unwrap();
+    let has_stored_digest = async || (digest(&node).await == stored).then_some(());
     testkit::eventually("the same digest at the blocked row", has_stored_digest).await;
 
     let found: Vec<_> =
@@ -124,7 +180,7 @@ async fn check_and_finish(root: &Path, dir: &str, address: &str) {
     node.shutdown().await.unwrap();
     drop(node);
 
-    let node = start::<1>(&root.join(dir), address).await;
+    let node = start::<Stock<1>>(&root.join(dir), address).await;
     let all: Vec<_> = node.read(|view| view.range(NAMED, ..).collect()).await.unwrap();
     assert!(all.into_iter().map(|(_, item)| item).eq((0..ITEMS).map(|number| item(number, 1))));
     let found: Vec<_> =
@@ -152,12 +208,7 @@ async fn a_killed_node_replays_the_steps_and_the_timer_in_its_log() {
 #[tokio::test]
 async fn a_restored_node_continues_the_migration_and_the_timers() {
     let root = testkit::unpack(ARCHIVE);
-    let url = format!("file://{}/backups", root.path().display());
-    let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
-    backup.verify().await.unwrap();
-
     let address = free_address().to_string();
-    let dir = root.path().join("restored");
-    restore_stored(&backup, &dir, &address, &Progress::default()).await.unwrap();
+    restore(root.path(), &address).await;
     check_and_finish(root.path(), "restored", &address).await;
 }

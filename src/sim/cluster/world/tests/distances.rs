@@ -8,6 +8,7 @@ use core::time::Duration;
 use futures::future::join_all;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::Priority;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::SECOND;
@@ -15,7 +16,7 @@ use super::fixtures::{Cluster, FAST, Member, Texts, logging_world, slow_disk, st
 use super::nodes::{add_machines, settings};
 use crate::sim::Rng;
 use crate::sim::cluster::world::{Machine, Process, Speeds, World};
-use crate::{GroupId, HostService};
+use crate::{App, Context, GroupId, HostService};
 
 const MILLI: Duration = Duration::from_millis(1);
 /// The longest median commit among near nodes. It is below the round trip of every far node here.
@@ -167,6 +168,55 @@ fn far_voter_of_five_does_not_delay_a_failover() {
     let took = cluster.world.now().saturating_sub(began);
     assert_within("first write beside a voter 1 s away", took, 2 * NEAR_COMMIT);
     assert_within("commit beside a voter 1 s away", cluster.commit_time(), NEAR_COMMIT);
+}
+
+/// [`Texts`] in another executable of the same release. In a simulation, the name of the command's
+/// type identifies the executable.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(transparent)]
+struct Rebuilt(Texts);
+
+#[derive(Deserialize, Serialize)]
+#[serde(transparent)]
+struct Text(String);
+
+impl App for Rebuilt {
+    type Command = Text;
+    type Reply = ();
+
+    fn apply(&mut self, context: &Context, text: Text) {
+        self.0.apply(context, text.0);
+    }
+}
+
+#[test]
+fn new_leader_awaits_a_far_voter_that_runs_another_executable() {
+    let mut cluster = Cluster::steady(5);
+    let [.., follower] = cluster.roles();
+    let index = cluster.members.iter().position(|one| core::ptr::eq(one, follower)).unwrap();
+    cluster.members.remove(index).process.kill();
+    cluster.use_for(2 * SECOND);
+
+    let far = cluster.machines[index].start("node");
+    let starting = far.spawn(async {
+        let mut settings = settings();
+        settings.expected_peers = 5;
+        let node = crate::open(settings, Rebuilt::default()).await.unwrap();
+        node.ready().await.unwrap();
+        node
+    });
+    let _node = cluster.run(starting).unwrap();
+    set_round_trip(far.machine(), 1000);
+    cluster.use_for(SETTLE_TIME);
+    cluster.fail_over();
+
+    let began = cluster.world.now();
+    cluster.run(cluster.leader().unwrap().0.add(10)).unwrap();
+    let took = cluster.world.now().saturating_sub(began);
+    assert!(took >= SECOND, "a write passed in {took:?}, before a voter 1 s away could approve it");
+
+    // The release is the same, so its approval covers later commands of this shape (U6).
+    assert_within("commit after a far voter's approval", cluster.commit_time(), NEAR_COMMIT);
 }
 
 #[test]

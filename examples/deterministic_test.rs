@@ -2,7 +2,8 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use paxos::sim::{Failure, Question, Simulation, digest_of};
-use paxos::{Batch, StateMachine, async_trait};
+use paxos::types::machine::Batch;
+use paxos::{StateMachine, async_trait};
 
 /// A guest list. Adding a guest returns their position.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]

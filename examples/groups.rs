@@ -2,7 +2,8 @@
 //! own log and leader, and a remote client uses them. See docs/groups.md.
 
 use paxos::app::Query;
-use paxos::{App, Context, GroupId, Kinds, Secret, Settings};
+use paxos::types::cluster::GroupId;
+use paxos::{App, Context, Kinds, Secret, Settings};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]

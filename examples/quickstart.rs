@@ -5,9 +5,12 @@
 
 use std::{env, error::Error, fs, path::Path};
 
+use paxos::StateMachine;
+use paxos::low_level::node::{Format, Node};
 use paxos::quic::{Identity, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use paxos::{Batch, ClusterId, Format, GroupId, Member, Membership, Node, ReplicaId, StateMachine};
+use paxos::types::cluster::{ClusterId, GroupId, Member, Membership, ReplicaId};
+use paxos::types::machine::Batch;
 
 /// The replicated state.
 struct Counter(u64);

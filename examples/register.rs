@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::{env, error::Error, fs, io, io::Write as _};
 
 use paxos::core::single::{Acceptor, Answer, Register, Remembered};
-use paxos::{Ballot, Membership, ReplicaId};
+use paxos::types::cluster::{Ballot, Membership, ReplicaId};
 
 type Failure = Box<dyn Error>;
 

@@ -5,12 +5,14 @@
 
 use std::error::Error;
 
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::low_level::node::{Format, Node};
+use paxos::low_level::remote::{RemoteClient, RemoteOptions, ServeOptions};
 use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListener};
 use paxos::storage::MemoryStorage;
-use paxos::{Batch, ClusterId, Consistency, Format, GroupId, Member, Membership, MemoryNetwork};
-use paxos::{
-    Node, RemoteClient, RemoteOptions, ReplicaId, ServeOptions, StateMachine, async_trait,
-};
+use paxos::types::cluster::{ClusterId, GroupId, Member, Membership, ReplicaId};
+use paxos::types::machine::Batch;
+use paxos::{Consistency, StateMachine, async_trait};
 
 struct Counter(u64);
 

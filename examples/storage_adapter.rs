@@ -9,12 +9,14 @@ use std::error::Error;
 use std::fs::File;
 use std::path::Path;
 
-use paxos::backup::Backup;
+use paxos::Settings;
 use paxos::core::port::Storage;
 use paxos::core::sim::suite::storage::{Testbed, run};
+use paxos::low_level::node::Format;
+use paxos::operations::backup::Backup;
 use paxos::service::RestoreOrder;
 use paxos::storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
-use paxos::{Format, Settings, StorageError};
+use paxos::types::error::StorageError;
 use redb::{Database, ReadableDatabase as _, TableDefinition, TableError};
 use tempfile::TempDir;
 

@@ -18,9 +18,14 @@
 
 use std::{env, error::Error, fs, path::Path, time::Duration};
 
+use paxos::StateMachine;
+use paxos::low_level::node::{Format, Node};
 use paxos::quic::{Identity, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use paxos::{Batch, ClusterId, Format, GroupId, Member, Membership, Node, ReplicaId, StateMachine};
+use paxos::types::cluster::{
+    ClusterId, GroupId, Member, Membership, ReplicaId, format_pin, parse_pin,
+};
+use paxos::types::machine::Batch;
 use tokio::signal::unix::{SignalKind, signal};
 
 struct Counter(u64);
@@ -47,7 +52,7 @@ impl StateMachine for Counter {
 fn member(line: &str) -> Option<Member> {
     let mut words = line.split_whitespace();
     let id = ReplicaId::new(words.next()?.parse().ok()?);
-    let (address, pin) = (words.next()?, paxos::parse_pin(words.next()?).ok()?);
+    let (address, pin) = (words.next()?, parse_pin(words.next()?).ok()?);
     Some(Member { id, addresses: vec![address.to_owned()], keys: vec![pin] })
 }
 
@@ -61,7 +66,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&home)?;
     let identity = Identity::load_or_generate(Path::new(&home).join("key.pem"))?;
     if second.contains(':') {
-        let pin = paxos::format_pin(&identity.pin());
+        let pin = format_pin(&identity.pin());
         println!("{id} {second} {pin}");
         return Ok(());
     }

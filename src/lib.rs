@@ -10,27 +10,38 @@
 //!
 //! | To | Call | And use |
 //! |---|---|---|
-//! | Replicate a struct in memory | `open` | `AppNode` |
-//! | Replicate tables on disk | `open_tables` | `AppNode` |
-//! | Use either from another program | `connect` | `AppClient` |
-//! | Replicate any [`StateMachine`] | `Opener` | `Service` |
-//! | Run many groups in each process | `Opener::kinds` | `HostService`, and a `Group` for each |
-//! | Use those groups from another program | `connect_host` | `service::HostClient`, and a `Group` for each |
+//! | Replicate a struct in memory | [`open`] | [`AppNode`] |
+//! | Replicate tables on disk | [`open_tables`] | [`AppNode`] |
+//! | Use either from another program | [`connect`] | [`AppClient`] |
+//! | Replicate any [`StateMachine`] | [`Opener`] | [`Service`] |
+//! | Run many groups in each process | [`Opener::kinds`] | [`HostService`], and a [`Group`] for each |
+//! | Use those groups from another program | [`connect_host`] | [`service::HostClient`], and a [`Group`] for each |
 //! | Choose the ids, storage and transport by hand | [`Node::builder`] | [`Node`], and its [`Client`] |
 //!
 //! # Modules
 //!
 //! | To | See |
 //! |---|---|
-//! | Write a service | `app`, `tables`, `service`, `settings` |
-//! | Run it | `process`, [`operations`] |
-//! | Test and measure it | `sim`, `bench` |
+//! | Write a service | [`app`], [`tables`], [`service`], [`settings`] |
+//! | Run it | [`process`], [`operations`] |
+//! | Test and measure it | [`sim`], [`bench`](mod@bench) |
 //! | Spread its keys over groups | [`sharding`] |
 //! | Assemble nodes yourself | [`low_level`] |
 //! | Look up an id, an error or a codec | [`types`] |
 //!
-//! `tables`, `process` and `sim` need the features of those names.
-
+//! # Features
+//!
+//! [`tables`], [`process`] and [`sim`] need the features of those names. [`open`] and the other
+//! high-level items need `service`, which is on by default.
+//!
+// A name whose feature is off links to the section above.
+#![cfg_attr(not(feature = "process"), doc = "[`process`]: #features")]
+#![cfg_attr(not(feature = "sim"), doc = "[`sim`]: #features")]
+#![cfg_attr(not(feature = "tables"), doc = "[`tables`]: #features\n[`open_tables`]: #features")]
+#![cfg_attr(
+    not(feature = "service"),
+    allow(rustdoc::broken_intra_doc_links, reason = "most names on this page need the feature")
+)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
 
 #[cfg(feature = "service")]
@@ -139,8 +150,10 @@ pub use crate::{
         Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, Rejection, StartError,
         StopReason, StorageError, StreamEnd, TokenError, TransferError, TrimLogError, Uncertainty,
     },
-    types::machine::files::{DamagedPart, RepairStep, Scrubbed, StateFiles},
-    types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest},
+    types::machine::{
+        Batch, DamagedPart, RepairStep, Scrubbed, SnapshotError, SnapshotStream, StateDigest,
+        StateFiles,
+    },
     types::metrics::{Distribution, Metrics},
     types::request::{Applied, Delivery, RequestNumber, SessionId, SessionRequest},
 };

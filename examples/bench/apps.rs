@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
-use paxos::service::AppType;
+use paxos::low_level::node::Node;
+use paxos::service::{AppType, GroupError};
 use paxos::tables::Tables;
-use paxos::{
-    AppNode, Group, GroupError, GroupId, Metrics, Node, Settings, TestCluster, async_trait,
-};
+use paxos::types::cluster::GroupId;
+use paxos::types::metrics::Metrics;
+use paxos::{AppNode, Group, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;

@@ -1,8 +1,10 @@
 //! The three kinds of client (in-process, remote over QUIC, and `kv`) and the request mix.
 
 use bytes::Bytes;
+use paxos::Consistency;
 use paxos::bench::{Answer, Caller};
-use paxos::{Consistency, Delivery, RemoteClient};
+use paxos::low_level::remote::RemoteClient;
+use paxos::types::request::Delivery;
 use paxos_benches::cluster::Sink;
 use paxos_benches::kv::{Connection, Request};
 
@@ -52,7 +54,7 @@ macro_rules! sink_caller {
     };
 }
 
-sink_caller!(local, paxos::Client<Sink>);
+sink_caller!(local, paxos::low_level::node::Client<Sink>);
 sink_caller!(remote, RemoteClient<Sink>);
 
 pub(crate) fn kv(connection: Connection, mix: &Mix) -> Caller {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use paxos::MemoryFaults;
+use paxos::low_level::memory_transport::MemoryFaults;
 use paxos_benches::cluster::Cluster;
 
 use crate::sampler::Sample;

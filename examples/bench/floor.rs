@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportEvent};
-use paxos::{Incarnation, MemoryNetwork, ReplicaId};
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::types::cluster::{Incarnation, ReplicaId};
 use paxos_benches::cluster::{NodeSetup, Plan};
 use paxos_benches::sync_time::sync_times;
 

@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use paxos::bench::{Bench, Caller};
-use paxos::host::{Host, HostError};
+use paxos::low_level::host::{Host, HostError};
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::low_level::node::Node;
 use paxos::storage::{MemoryStorage, Wal, WalOptions};
-use paxos::{GroupId, Membership, MemoryNetwork, Node, ReplicaId};
+use paxos::types::cluster::{GroupId, Membership, ReplicaId};
 use paxos_benches::cluster::{NodeSetup, Plan, Sink, node_options};
 
 use crate::client::{self, Mix};

@@ -39,7 +39,8 @@ use std::time::Instant;
 
 use paxos::bench::Measurement;
 use paxos::quic::Carrier;
-use paxos::{Consistency, Delivery, Settings};
+use paxos::types::request::Delivery;
+use paxos::{Consistency, Settings};
 
 use crate::apps::StateType;
 use crate::fault::{Dip, Fault};

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, Parser, ValueEnum};
+use paxos::Consistency;
 use paxos::bench::Load;
 use paxos::quic::Carrier;
-use paxos::{Consistency, Delivery};
+use paxos::types::request::Delivery;
 use paxos_benches::cluster::Plan;
 
 use crate::apps::{AppPlan, CommandType, StateType};

@@ -1,8 +1,9 @@
 //! The system under load: in-process nodes, apps or hosts, or running `kv` servers.
 
 use paxos::bench::{Bench, Caller};
+use paxos::low_level::remote::{RemoteClient, RemoteOptions, ServeOptions, Serving};
 use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListener};
-use paxos::{Member, RemoteClient, RemoteOptions, ServeOptions, Serving};
+use paxos::types::cluster::Member;
 use paxos_benches::cluster::{CLUSTER, Cluster, Plan, REQUEST_TIMEOUT, Sink};
 use paxos_benches::kv::Connection;
 
@@ -138,7 +139,7 @@ impl Target {
     }
 
     /// Returns the metrics of the leader of a single group.
-    pub(crate) async fn metrics(&self) -> Result<Option<paxos::Metrics>, String> {
+    pub(crate) async fn metrics(&self) -> Result<Option<paxos::types::metrics::Metrics>, String> {
         Ok(match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
                 Some(cluster.nodes[cluster.leader().await?].metrics())

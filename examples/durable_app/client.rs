@@ -1,8 +1,9 @@
 //! A client of either ledger.
 
+use paxos::low_level::remote::RemoteClient;
 use paxos::service::connect_machine;
 use paxos::tables::Tables;
-use paxos::{AppClient, ClientError, RemoteClient, ServiceError, Settings};
+use paxos::{AppClient, ClientError, ServiceError, Settings};
 
 use crate::Kind;
 use crate::ledger::{Deposit, Ledger, Query};

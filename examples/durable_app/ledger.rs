@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{AsyncReadExt as _, FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use paxos::{
-    Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateDir, StateMachine, async_trait,
-};
+use paxos::types::cluster::Slot;
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
+use paxos::{StateDir, StateMachine, async_trait};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;

@@ -12,8 +12,8 @@ use std::panic::catch_unwind;
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
-use paxos::Slot;
 use paxos::core::snapshot::ImageHasher;
+use paxos::types::cluster::Slot;
 use redb::{
     Database, Durability, Error, ReadableDatabase as _, ReadableTable as _,
     ReadableTableMetadata as _, Table, TableDefinition, WriteTransaction,

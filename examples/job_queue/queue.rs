@@ -132,9 +132,9 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use paxos::Slot;
     use paxos::app::Read;
     use paxos::sim::{Question, Simulation};
+    use paxos::types::cluster::Slot;
 
     use super::*;
 

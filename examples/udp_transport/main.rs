@@ -6,10 +6,13 @@
 
 use std::error::Error;
 
+use paxos::StateMachine;
 use paxos::core::membership::Member;
+use paxos::low_level::node::{Config, Format, Node};
 use paxos::quic::Carrier;
 use paxos::storage::MemoryStorage;
-use paxos::{Batch, ClusterId, Config, Format, GroupId, Membership, Node, ReplicaId, StateMachine};
+use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId};
+use paxos::types::machine::Batch;
 
 #[path = "../adapter_scenario/mod.rs"]
 mod adapter_scenario;

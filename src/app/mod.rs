@@ -34,7 +34,8 @@ use crate::types::machine::StateDigest;
 /// use std::collections::HashMap;
 /// use std::time::{Duration, SystemTime};
 ///
-/// use paxos::{App, Context, Slot};
+/// use paxos::types::cluster::Slot;
+/// use paxos::{App, Context};
 /// use serde::{Deserialize, Serialize};
 ///
 /// /// The time at which each lock expires.

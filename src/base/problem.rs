@@ -98,11 +98,12 @@ fn one_line(text: &str) -> String {
 /// no request.
 ///
 /// ```
-/// # fn check(problems: &paxos::Problems, is_mounted: bool) {
+/// # use paxos::operations::status::{Problem, Problems};
+/// # fn check(problems: &Problems, is_mounted: bool) {
 /// if is_mounted {
 ///     problems.clear("archive");
 /// } else {
-///     problems.report(paxos::Problem::unready("archive", "the archive is missing", "mount it"));
+///     problems.report(Problem::unready("archive", "the archive is missing", "mount it"));
 /// }
 /// # }
 /// ```

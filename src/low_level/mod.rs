@@ -12,11 +12,13 @@
 //! ```
 //! # #[cfg(feature = "wal")]
 //! # fn main() {
+//! use paxos::low_level::memory_transport::MemoryNetwork;
+//! use paxos::low_level::node::{Format, Node};
+//! use paxos::operations::status::Leadership;
 //! use paxos::storage::MemoryStorage;
-//! use paxos::{
-//!     Batch, ClientError, ClusterId, Format, GroupId, Leadership, MemoryNetwork, Membership, Node,
-//!     ReplicaId, Slot, StateMachine, async_trait,
-//! };
+//! use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId, Slot};
+//! use paxos::types::machine::Batch;
+//! use paxos::{ClientError, StateMachine, async_trait};
 //!
 //! // 1. The replicated state. `apply` must be deterministic.
 //! #[derive(Default)]

@@ -18,7 +18,7 @@
 //! )?
 //! .with_env()?; // PAXOS_SECRET, and any overrides
 //! settings.check()?;
-//! # Ok::<(), paxos::SettingsError>(())
+//! # Ok::<(), paxos::settings::SettingsError>(())
 //! ```
 //!
 //! A key's environment variable is its name in upper case after `PAXOS_`: `election_timeout` is

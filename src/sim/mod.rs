@@ -19,7 +19,8 @@
 //!
 //! ```
 //! use paxos::sim::{Question, Simulation, digest_of};
-//! use paxos::{Batch, StateMachine, async_trait};
+//! use paxos::types::machine::Batch;
+//! use paxos::{StateMachine, async_trait};
 //!
 //! #[derive(Default)]
 //! struct Counter(u64);

@@ -76,8 +76,9 @@ use crate::base::migration_step::MigrationStep;
 /// Like an [`crate::App`], but its whole state is in tables on disk, so its methods take no `self`.
 ///
 /// ```
+/// use paxos::Context;
 /// use paxos::tables::{AnyTable, Table, TableApp, Transaction};
-/// use paxos::{Context, Slot};
+/// use paxos::types::cluster::Slot;
 ///
 /// const SEATS: Table<u32, String> = Table::new("seats");
 ///

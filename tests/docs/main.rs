@@ -6,6 +6,7 @@
 mod architecture;
 mod coverage;
 mod doubled_words;
+mod hidden_paths;
 mod homes;
 mod ignored;
 mod layers;

@@ -18,11 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::low_level::node::{Client, Format, Node, NodeOptions};
 use paxos::storage::{Wal, WalOptions};
-use paxos::{
-    Client, ClusterId, CodecError, CommandCodec, Encoded, Format, GroupId, Membership,
-    MemoryNetwork, Node, NodeOptions, Postcard, ReplicaId, StateDir, StateMachine,
-};
+use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId};
+use paxos::types::codec::{CodecError, CommandCodec, Encoded, Postcard};
+use paxos::{StateDir, StateMachine};
 
 use crate::Outcome;
 use crate::ledger::{Deposit, Ledger, Query};
@@ -65,7 +66,7 @@ async fn start(dir: &Path, sync: Sync) -> Outcome<(Node<Ledger>, Recovered)> {
         membership: Membership::voters_only([replica])?,
     };
     // There is no log before the first run.
-    let surveyed = paxos::backup::survey(dir.join("log"));
+    let surveyed = paxos::operations::backup::survey(dir.join("log"));
     let recorded = surveyed.map_or(0, |survey| survey.facts().committed.number());
 
     let log = Wal::open_or_format(dir.join("log"), &format, WalOptions::default())?;

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
 use paxos::service::RestoreOrder;
 
 use super::large_state::{Load, MIB, audit, ensure, replace, settle, start_cluster};

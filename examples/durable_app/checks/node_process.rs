@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
-use paxos::Slot;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
+use paxos::types::cluster::Slot;
 use testkit::{PATIENCE, Process, retry_within};
 
 use crate::{Kind, Outcome};

@@ -25,7 +25,7 @@ impl Budget {
     /// Returns a budget of a 16th of the process's memory limit, within the fixed bounds. A request
     /// is copied several times on its way to the store.
     pub fn for_process() -> Arc<Self> {
-        let limit = paxos::capacity::memory_limit();
+        let limit = paxos::types::capacity::memory_limit();
         let share = limit.map_or(usize::MAX, |limit| limit.bytes as usize / 16);
         Self::new(share.clamp(BUFFERS_BYTES_MIN, BUFFERS_BYTES_MAX))
     }

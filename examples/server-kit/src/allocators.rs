@@ -7,8 +7,8 @@ use std::env;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use paxos::capacity::mapping_limit;
 use paxos::process::console;
+use paxos::types::capacity::mapping_limit;
 
 const SETTINGS: [(&str, &str); 2] =
     [("MALLOC_ARENA_MAX", "1"), ("MIMALLOC_ARENA_RESERVE", "128MiB")];

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use paxos::{Settings, SettingsError};
+use paxos::Settings;
+use paxos::settings::SettingsError;
 
 use crate::usage::{address, addresses};
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use paxos::admin::Probes;
+use paxos::operations::admin::Probes;
 use paxos::process::console::{self, say};
 use paxos::process::{Ended, Signals};
 

@@ -3,10 +3,10 @@
 use core::time::Duration;
 
 use futures::future::BoxFuture;
-use paxos::GroupId;
-use paxos::capacity::Shortage;
-use paxos::placement::{MapCommand, ShardMap};
-use paxos::time::{ClockFault, Interval};
+use paxos::sharding::clocks::{ClockFault, Interval};
+use paxos::sharding::placement::{MapCommand, ShardMap};
+use paxos::types::capacity::Shortage;
+use paxos::types::cluster::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::shard::{Command, Query, Reply, Shard};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use paxos::GroupId;
-use paxos::placement::{self, MapCommand, Plan, ShardMap, Shards};
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::{self, MapCommand, Plan, ShardMap, Shards};
+use paxos::types::cluster::GroupId;
 
 use crate::environment::{Environment, Failure};
 use crate::merge::Timers;

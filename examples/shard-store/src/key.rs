@@ -7,7 +7,7 @@
 #![expect(clippy::big_endian_bytes, reason = "stored keys sort as their numbers do")]
 
 use bytes::Bytes;
-use paxos::placement::{SLOTS, Span, hash_slot};
+use paxos::sharding::placement::{SLOTS, Span, hash_slot};
 
 /// A stored key.
 pub type Key = Bytes;

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::GroupId;
-use paxos::placement::{Merge, Merges, SLOTS, ShardMap};
+use paxos::sharding::placement::{Merge, Merges, SLOTS, ShardMap};
+use paxos::types::cluster::GroupId;
 
 use crate::environment::{Environment, Failure};
 use crate::handover::Placer;
@@ -100,7 +100,7 @@ impl<E: Environment> Merges for Placer<E> {
 
 #[cfg(test)]
 mod tests {
-    use paxos::placement::MapCommand;
+    use paxos::sharding::placement::MapCommand;
 
     use super::*;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use paxos::placement::ShardMap;
-use paxos::{GroupId, HostService, ReplicaId};
+use paxos::HostService;
+use paxos::sharding::placement::ShardMap;
+use paxos::types::cluster::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::environment::Environment;

@@ -8,7 +8,7 @@ use std::mem;
 use std::ops::Range;
 
 use bytes::Bytes;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 use resp_server::expiry::{Expiry, Requirement};
 use resp_server::resp::parse_integer;
 use serde::{Deserialize, Serialize};

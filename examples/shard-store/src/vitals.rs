@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use paxos::Problem;
+use paxos::operations::status::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::meter::Traffic;

@@ -3,7 +3,8 @@
 //! A restore or a forced recovery may shorten a partition, and producers then use the lost offsets
 //! again. An offset therefore identifies a record only within one timeline.
 
-use paxos::{GroupId, HostService};
+use paxos::HostService;
+use paxos::types::cluster::GroupId;
 use serde::{Deserialize, Serialize};
 
 /// The number of timelines that a partition remembers.

@@ -1,6 +1,6 @@
 //! `clear-alarm`: clears a node's divergence alarm.
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

@@ -1,6 +1,6 @@
 //! `allow-copy`: lets lagging replicas overwrite their old states with a node's.
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use paxos::admin::Request;
-use paxos::{GroupId, ReplicaId, Slot};
+use paxos::operations::admin::Request;
+use paxos::types::cluster::{GroupId, ReplicaId, Slot};
 
 use crate::nodes;
 use crate::outcome::Failure;

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use paxos::admin::{Answer, FaultCode, Request};
+use paxos::operations::admin::{Answer, FaultCode, Request};
 
 use crate::outcome::Failure;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use serde_json::json;
 
 use crate::args::OneHost;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use paxos::Settings;
-use paxos::archive::{ArchiveError, BackupOptions, Destination, StoredBackup};
-use paxos::backup::Backup;
+use paxos::operations::backup::Backup;
+use paxos::operations::backup_store::{ArchiveError, BackupOptions, Destination, StoredBackup};
 use serde_json::json;
 
 use crate::outcome::{Failure, print_error, print_line};

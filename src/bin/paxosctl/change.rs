@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, ChangeReport, ChangeRequest, MoveReport, Request, RuleRequest};
+use paxos::operations::admin::{
+    Answer, ChangeReport, ChangeRequest, MoveReport, Request, RuleRequest,
+};
+use paxos::types::cluster::ReplicaId;
 use serde_json::json;
 
 use crate::args::{ManyNodes, NewMember, in_group};

@@ -184,8 +184,8 @@ fn help_command(mut command: &Command, verb: &[OsString]) -> String {
 mod tests {
     use std::time::Duration;
 
-    use paxos::admin::RuleRequest;
-    use paxos::{ReplicaId, Slot};
+    use paxos::operations::admin::RuleRequest;
+    use paxos::types::cluster::{ReplicaId, Slot};
 
     use super::*;
     use crate::args::{AnyNode, Directory, ManyNodes, OneNode};

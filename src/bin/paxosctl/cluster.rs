@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::admin::{
+use paxos::core::port::DiskSpace;
+use paxos::operations::admin::{
     Answer, ClusterEvent, ClusterReport, ClusterState, NodeReport, Request, StatusReport,
     SurveyedMember,
 };
-use paxos::core::port::DiskSpace;
 use paxos::storage::report::Table;
 use serde_json::json;
 

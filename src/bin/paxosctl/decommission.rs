@@ -1,7 +1,9 @@
 //! `decommission`: empties hosts and removes them, and shows the progress.
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, DecommissionReport, DecommissionStep, MemberReport, Request};
+use paxos::operations::admin::{
+    Answer, DecommissionReport, DecommissionStep, MemberReport, Request,
+};
+use paxos::types::cluster::ReplicaId;
 use serde_json::json;
 
 use crate::args::OneHost;

@@ -1,6 +1,6 @@
 //! `keep-state`: settles a dispute between states in favour of one node.
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

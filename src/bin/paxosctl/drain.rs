@@ -1,6 +1,6 @@
 //! `drain` and `undrain`: move a host's leaders away before a planned stop, and let them return.
 
-use paxos::admin::{Answer, DrainReport, Request};
+use paxos::operations::admin::{Answer, DrainReport, Request};
 use serde_json::json;
 
 use crate::args::OneHost;

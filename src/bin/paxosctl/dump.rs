@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
-use paxos::GroupId;
-use paxos::archive::{Download, StoredBackup};
 use paxos::dump::Dump;
+use paxos::operations::backup_store::{Download, StoredBackup};
 use paxos::storage::report::directory;
+use paxos::types::cluster::GroupId;
 use tokio::runtime::Runtime;
 
 use crate::backups::{configured, failed};

@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use paxos::admin::{Answer, ExportReport, OfflineExport, Request};
-use paxos::backup::{self, BackupError};
 use paxos::core::port::StorageError;
+use paxos::operations::admin::{Answer, ExportReport, OfflineExport, Request};
+use paxos::operations::backup::{self, BackupError};
 use paxos::storage::report::directory;
 use serde_json::json;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
-use paxos::admin::{Answer, GroupReport, GroupsReport, HostReport, Request};
+use paxos::operations::admin::{Answer, GroupReport, GroupsReport, HostReport, Request};
 use paxos::storage::report::Table;
-use paxos::{GroupId, ReplicaId};
+use paxos::types::cluster::{GroupId, ReplicaId};
 use serde::Serialize;
 use serde_json::json;
 

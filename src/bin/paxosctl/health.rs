@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, HealthReport, Request};
+use paxos::operations::admin::{Answer, HealthReport, Request};
+use paxos::types::cluster::ReplicaId;
 use serde_json::{Value, json};
 
 use crate::args::{ManyNodes, in_group};

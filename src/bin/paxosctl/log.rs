@@ -1,8 +1,8 @@
 //! `log inspect`: summarises a stopped replica's directory, as `paxos-wal inspect` does.
 
-use paxos::StorageError;
 use paxos::storage::inspect::Inspection;
 use paxos::storage::report::{self, directory};
+use paxos::types::error::StorageError;
 
 use crate::args::Directory;
 use crate::outcome::{Failure, print_line};

@@ -56,7 +56,7 @@ mod watch;
 
 use std::process::ExitCode;
 
-use paxos::admin::Request;
+use paxos::operations::admin::Request;
 
 use crate::cli::Invocation;
 use crate::outcome::{Failure, print_error, print_line};

@@ -1,8 +1,8 @@
 //! `members`: shows the current membership.
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, JoiningReport, MemberReport, MembersReport, Request};
+use paxos::operations::admin::{Answer, JoiningReport, MemberReport, MembersReport, Request};
 use paxos::storage::report::Table;
+use paxos::types::cluster::ReplicaId;
 use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use paxos::GroupId;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
+use paxos::types::cluster::GroupId;
 
 use crate::args::in_group;
 use crate::ask;

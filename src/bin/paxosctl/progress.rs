@@ -5,8 +5,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Instant;
 
-use paxos::admin::{Answer, Request};
-use paxos::backup::Progress;
+use paxos::operations::admin::{Answer, Request};
+use paxos::operations::backup::Progress;
 
 use crate::args::OneHost;
 use crate::outcome::Failure;

@@ -1,6 +1,6 @@
 //! `raise`: enables the commands of a newer release.
 
-use paxos::admin::{Answer, RaiseReport, Request};
+use paxos::operations::admin::{Answer, RaiseReport, Request};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

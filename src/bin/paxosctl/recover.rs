@@ -3,11 +3,12 @@
 //! It changes nothing unless the confirmation flag is given.
 
 use clap::Args;
-use paxos::StorageError;
-use paxos::admin::RecoveryMethod;
-use paxos::backup::{BackupError, Recovery, RecoveryError, Survey};
+use paxos::operations::admin::RecoveryMethod;
+use paxos::operations::backup::{BackupError, Recovery, RecoveryError, Survey};
 use paxos::storage::WalOptions;
 use paxos::storage::report::directory;
+use paxos::types::cluster::Ballot;
+use paxos::types::error::StorageError;
 use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
@@ -100,7 +101,7 @@ fn recover_log(survey: Survey, arguments: &Arguments) -> Result<Recovery, Failur
 
 fn survey_json(survey: &Survey) -> Value {
     let facts = survey.facts();
-    let ballot = |ballot: Option<paxos::Ballot>| ballot.map(|ballot| ballot.to_string());
+    let ballot = |ballot: Option<Ballot>| ballot.map(|ballot| ballot.to_string());
     json!({
         "cluster": facts.cluster.to_string(),
         "replica": facts.replica.number(),

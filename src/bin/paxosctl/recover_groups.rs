@@ -1,8 +1,8 @@
 //! `recover-groups`: replaces the groups of a running cluster that have lost their quorum.
 
 use clap::Args;
-use paxos::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
-use paxos::{GroupId, ReplicaId};
+use paxos::operations::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
+use paxos::types::cluster::{GroupId, ReplicaId};
 use serde_json::json;
 
 use crate::args::{self, OneHost, YES};

@@ -4,7 +4,7 @@ use std::sync::{OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use paxos::Settings;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use paxos::service::{OperationError, RemoteAdmin};
 use tokio::runtime::{Builder, Runtime};
 

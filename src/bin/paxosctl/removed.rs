@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, MemberReport, Request};
+use paxos::operations::admin::{Answer, MemberReport, Request};
+use paxos::types::cluster::ReplicaId;
 
 use crate::ask::{self, RequestError};
 

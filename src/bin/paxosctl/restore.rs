@@ -5,10 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use paxos::archive::BackupOptions;
-use paxos::backup::Progress;
+use paxos::Settings;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::BackupOptions;
 use paxos::service::{RestoreOrder, RestoreSource};
-use paxos::{ClusterId, GroupId, Settings};
+use paxos::types::cluster::{ClusterId, GroupId};
 
 use crate::outcome::{Failure, print_line};
 use crate::progress;

@@ -1,7 +1,7 @@
 //! `retire`: deletes a group on every host.
 
-use paxos::GroupId;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
+use paxos::types::cluster::GroupId;
 use serde_json::json;
 
 use crate::args::{OneHost, in_group};

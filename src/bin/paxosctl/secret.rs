@@ -1,6 +1,7 @@
 //! `secret`: prints a new secret, or the client secret of an existing one.
 
-use paxos::{Credentials, Secret, Settings};
+use paxos::settings::Credentials;
+use paxos::{Secret, Settings};
 
 use crate::outcome::{Failure, try_print_line};
 

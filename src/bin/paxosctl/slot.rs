@@ -6,7 +6,8 @@ use paxos::core::value::{Command, CommandKind, Value};
 use paxos::dump::render;
 use paxos::storage::inspect::Inspection;
 use paxos::storage::report::directory;
-use paxos::{GroupId, Slot, StorageError};
+use paxos::types::cluster::{GroupId, Slot};
+use paxos::types::error::StorageError;
 use serde_json::{Value as Json, json};
 
 use crate::args;
@@ -33,7 +34,7 @@ pub(crate) struct Target {
 pub(crate) fn run(target: &Target) -> Result<(), Failure> {
     let Target { slot, dir, .. } = target;
     let failed = |error: StorageError| Failure::Failed(error.to_string());
-    let record = paxos::admin::node_record(&directory::data(dir));
+    let record = paxos::operations::admin::node_record(&directory::data(dir));
     if target.group.is_none() && record["is_host"] == true {
         return Err(Failure::Usage(format!(
             "{dir} belongs to a host; select a group with --group"

@@ -1,6 +1,6 @@
 //! `snapshot`: takes a snapshot on a node.
 
-use paxos::admin::{Answer, Request, SnapshotReport};
+use paxos::operations::admin::{Answer, Request, SnapshotReport};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

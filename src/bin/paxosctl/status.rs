@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use paxos::admin::{Answer, Request, StatusReport};
 use paxos::core::message::Connectivity;
 use paxos::core::port::DiskSpace;
+use paxos::operations::admin::{Answer, Request, StatusReport};
+use paxos::operations::status::Role;
 use paxos::storage::report::Table;
-use paxos::{Ballot, GroupId, ReplicaId, Role, Slot};
+use paxos::types::cluster::{Ballot, GroupId, ReplicaId, Slot};
 use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};

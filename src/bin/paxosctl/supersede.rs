@@ -3,8 +3,9 @@
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use paxos::admin::{Answer, Request};
-use paxos::{ClusterId, service};
+use paxos::operations::admin::{Answer, Request};
+use paxos::service;
+use paxos::types::cluster::ClusterId;
 use serde_json::json;
 
 use crate::args::OneHost;

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use paxos::ReplicaId;
-use paxos::backup::Recovery;
+use paxos::operations::backup::Recovery;
 use paxos::service::{SurvivingGroup, Survivors};
 use paxos::storage::report::directory;
+use paxos::types::cluster::ReplicaId;
 use serde_json::{Value, json};
 
 use crate::args::YES;

@@ -1,7 +1,7 @@
 //! `transfer-leader`: transfers leadership to another voter.
 
-use paxos::ReplicaId;
-use paxos::admin::{Answer, Request, TransferReport};
+use paxos::operations::admin::{Answer, Request, TransferReport};
+use paxos::types::cluster::ReplicaId;
 use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};

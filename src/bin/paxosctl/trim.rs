@@ -1,7 +1,7 @@
 //! `trim`: deletes a prefix of a node's log.
 
-use paxos::Slot;
-use paxos::admin::{Answer, Request, TrimReport};
+use paxos::operations::admin::{Answer, Request, TrimReport};
+use paxos::types::cluster::Slot;
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

@@ -1,6 +1,6 @@
 //! `try-migrations`: lists the rows at which the pending migrations would fail.
 
-use paxos::admin::{Answer, Request, TrialReport};
+use paxos::operations::admin::{Answer, Request, TrialReport};
 use serde_json::json;
 
 use crate::args::{OneHost, OneNode, in_group};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, Parser, Subcommand};
-use paxos::admin::RuleRequest;
-use paxos::{GroupId, ReplicaId, Slot};
+use paxos::operations::admin::RuleRequest;
+use paxos::types::cluster::{GroupId, ReplicaId, Slot};
 
 use crate::args::{self, AnyHost, AnyNode, Directory, ManyNodes, NewMember, OneHost, OneNode};
 use crate::groups::Filter;
@@ -482,7 +482,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
         /// Take the newest backup from before this time, such as 2027-01-08T17:00 (UTC by default)
-        #[arg(long, value_name = "TIME", value_parser = paxos::archive::parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = paxos::operations::backup_store::parse_time)]
         before: Option<std::time::SystemTime>,
     },
     /// Order a node's cluster to replace another, and give up the other's writes
@@ -496,7 +496,7 @@ pub(crate) enum Verb {
         target: OneHost,
         /// The ids of the clusters to give up
         #[arg(required = true, value_name = "CLUSTER")]
-        clusters: Vec<paxos::ClusterId>,
+        clusters: Vec<paxos::types::cluster::ClusterId>,
     },
 }
 

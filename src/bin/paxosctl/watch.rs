@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use paxos::admin::{Answer, LeadershipReport, Request};
+use paxos::operations::admin::{Answer, LeadershipReport, Request};
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};

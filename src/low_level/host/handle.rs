@@ -80,8 +80,10 @@ struct Inner {
 /// # Example
 ///
 /// ```
-/// # use paxos::host::{Host, HostError};
-/// # use paxos::{GroupId, Membership, Node, StateMachine};
+/// # use paxos::StateMachine;
+/// # use paxos::low_level::host::{Host, HostError};
+/// # use paxos::low_level::node::Node;
+/// # use paxos::types::cluster::{GroupId, Membership};
 /// # async fn run<M: StateMachine + Default>(host: Host, members: Membership) -> Result<(), HostError> {
 /// // Every host in `members` makes the same calls, on its first start and on later ones.
 /// let id = GroupId::new(7);

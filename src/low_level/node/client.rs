@@ -42,7 +42,8 @@ use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 /// # Example
 ///
 /// ```
-/// # use paxos::{Client, ClientError, Consistency, StateMachine};
+/// # use paxos::low_level::node::Client;
+/// # use paxos::{ClientError, Consistency, StateMachine};
 /// # async fn run<M: StateMachine>(client: Client<M>, command: M::Command, query: M::Query)
 /// # -> Result<(), ClientError> {
 /// match client.execute_at(command).await {

@@ -52,7 +52,10 @@ pub struct AppliedCommand<C> {
 /// A consumer that resumes after the last command that it handled:
 ///
 /// ```
-/// # use paxos::{Node, Slot, StateMachine, StreamEnd};
+/// # use paxos::StateMachine;
+/// # use paxos::low_level::node::Node;
+/// # use paxos::types::cluster::Slot;
+/// # use paxos::types::error::StreamEnd;
 /// # async fn run<M: StateMachine>(node: Node<M>, mut handled: (Slot, usize))
 /// # -> Result<(), StreamEnd> {
 /// let mut commands = node.commands_from(handled.0);

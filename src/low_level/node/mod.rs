@@ -69,7 +69,8 @@ impl NodeIdentity {
 /// # Example
 ///
 /// ```
-/// # use paxos::{Node, StateMachine};
+/// # use paxos::StateMachine;
+/// # use paxos::low_level::node::Node;
 /// # async fn run<M: StateMachine>(node: Node<M>, command: M::Command) -> Result<(), paxos::ClientError> {
 /// let reply = node.client().execute(command).await?;
 /// println!("applied through {}", node.status().replica.applied);

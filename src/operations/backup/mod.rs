@@ -64,9 +64,10 @@ pub use stopped::{export_stopped, export_stopped_group};
 ///
 /// ```no_run
 /// # #[cfg(feature = "wal")] fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// use paxos::backup::Backup;
+/// use paxos::low_level::node::Format;
+/// use paxos::operations::backup::Backup;
 /// use paxos::storage::{Wal, WalOptions};
-/// use paxos::{ClusterId, Format, GroupId, Membership, ReplicaId};
+/// use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId};
 ///
 /// let backup = Backup::open("monday.backup")?;
 /// // Use a new random id, the same for every member.

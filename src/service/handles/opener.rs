@@ -33,7 +33,8 @@ use crate::types::machine::StateMachine;
 /// ```no_run
 /// # async fn run<Counter>() -> Result<(), Box<dyn std::error::Error>>
 /// # where Counter: paxos::App<Command = u64> + Default {
-/// use paxos::{GroupId, Kinds, Opener, Settings};
+/// use paxos::types::cluster::GroupId;
+/// use paxos::{Kinds, Opener, Settings};
 ///
 /// let kinds = Kinds::new().app("counter", |_| Counter::default());
 /// let host = Opener::new(Settings::from_env()?).kinds(kinds).host().await?;

@@ -37,7 +37,7 @@ use crate::types::request::{Applied, Delivery, SessionRequest};
 /// ```
 /// # async fn run<Counter>(host: paxos::HostService) -> Result<(), Box<dyn std::error::Error>>
 /// # where Counter: paxos::App<Command = u64, Reply = u64> {
-/// let counter = host.group::<Counter>(paxos::GroupId::new(7)).await?;
+/// let counter = host.group::<Counter>(paxos::types::cluster::GroupId::new(7)).await?;
 /// let total = counter.execute(1).await?;
 /// # Ok(())
 /// # }

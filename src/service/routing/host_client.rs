@@ -37,7 +37,7 @@ const GROUP_REQUESTS_MAX: usize = 64;
 /// # async fn run<Counter>() -> Result<(), Box<dyn std::error::Error>>
 /// # where Counter: paxos::App<Command = u64> {
 /// let client = paxos::connect_host(paxos::Settings::from_env()?).await?;
-/// let counter = client.group::<Counter>(paxos::GroupId::new(7)).await?;
+/// let counter = client.group::<Counter>(paxos::types::cluster::GroupId::new(7)).await?;
 /// counter.execute(1).await?;
 /// # Ok(())
 /// # }

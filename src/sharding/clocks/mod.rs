@@ -9,7 +9,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use paxos::time::{BoundedClock, HybridClock, SystemClock, commit_wait};
+//! use paxos::sharding::clocks::{BoundedClock, HybridClock, SystemClock, commit_wait};
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 //! let clock = SystemClock::new(Duration::from_millis(1));

@@ -30,7 +30,7 @@ impl Span {
 /// between its first `{` and the next `}`, only that is hashed, so related keys can share a slot.
 ///
 /// ```
-/// use paxos::placement::hash_slot;
+/// use paxos::sharding::placement::hash_slot;
 ///
 /// assert_eq!(hash_slot(b"123456789"), 0x31c3);
 /// assert_eq!(hash_slot(b"{user7}.cart"), hash_slot(b"user7"));

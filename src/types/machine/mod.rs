@@ -21,7 +21,7 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::files::StateFiles;
+pub use self::files::{DamagedPart, RepairStep, Scrubbed, StateFiles};
 #[doc(hidden)]
 pub use self::migrations::MigrationStatus;
 use self::migrations::Migrations;
@@ -65,7 +65,8 @@ pub struct Batch<C> {
 /// # Example
 ///
 /// ```
-/// use paxos::{Batch, StateMachine, async_trait};
+/// use paxos::types::machine::Batch;
+/// use paxos::{StateMachine, async_trait};
 ///
 /// struct Counter(u64);
 ///

@@ -22,7 +22,7 @@ pub enum MetricKind {
 /// Help texts and label values are escaped. Names are written as given.
 ///
 /// ```
-/// let mut page = paxos::metrics::Page::with_prefix("shop_");
+/// let mut page = paxos::types::metrics::Page::with_prefix("shop_");
 /// page.counter("orders_total", "Orders taken.", 3);
 /// assert!(page.to_string().ends_with("\nshop_orders_total 3\n"));
 /// ```

@@ -1,7 +1,7 @@
 //! The `Alarm` method of the `Maintenance` service.
 
 use etcd_api::messages::{AlarmMember, AlarmRequest, AlarmResponse};
-use paxos::DiskSpace;
+use paxos::operations::status::DiskSpace;
 use tonic::Status;
 
 use crate::member::{Freshness, Member, quota};

@@ -4,7 +4,7 @@ use etcd_api::messages::{
     DowngradeInfo, HashKvRequest, HashKvResponse, MoveLeaderRequest, MoveLeaderResponse,
     StatusRequest, StatusResponse,
 };
-use paxos::Ballot;
+use paxos::types::cluster::Ballot;
 use tonic::Status;
 
 use crate::api::{alarms, fault, keys};

@@ -3,7 +3,8 @@
 //! On `Unavailable`, a client retries a read, but retries a write only if it was never sent. That
 //! code is therefore safe for a write whose outcome is unknown.
 
-use paxos::{ClientError, RaiseError, Rejection, TransferError, Uncertainty};
+use paxos::ClientError;
+use paxos::types::error::{RaiseError, Rejection, TransferError, Uncertainty};
 use tonic::{Code, Status};
 
 use crate::hub::Rejected;

@@ -10,7 +10,7 @@ use etcd_api::messages::{
     Member as WireMember, MemberListRequest, MemberListResponse, ResponseHeader,
 };
 use paxos::service::OperationError;
-use paxos::{Change, ReplicaId};
+use paxos::types::cluster::{Change, ReplicaId};
 use prost::Message;
 use ring::rand::{SystemRandom, generate};
 use tokio::time::{Instant, sleep, timeout};
@@ -194,7 +194,7 @@ pub(crate) async fn add(
     let peer_urls = vec![member.roster.peer_url(&address)];
     let addresses = vec![address];
     let keys = vec![key.expose()];
-    let placeholder = paxos::Member { id: ReplicaId::new(number), addresses, keys };
+    let placeholder = paxos::types::cluster::Member { id: ReplicaId::new(number), addresses, keys };
     let change = if request.is_learner { Change::AddObserver } else { Change::AddVoter };
     reconfigure(&member, change(placeholder)).await?;
 
@@ -229,7 +229,8 @@ pub(crate) async fn update(
     if !entry.name.is_empty() || member.node.membership().voter_index(entry.replica.id).is_some() {
         roster::announce(&member, entry, address).await?;
     } else if id != entry.id {
-        let placeholder = paxos::Member { addresses: vec![address], ..entry.replica };
+        let placeholder =
+            paxos::types::cluster::Member { addresses: vec![address], ..entry.replica };
         reconfigure(&member, Change::Addresses(placeholder)).await?;
         roster::set_removed(&member, id, false).await?;
     }

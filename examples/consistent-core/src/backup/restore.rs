@@ -13,14 +13,14 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
-use paxos::backup::{Backup, Progress};
+use paxos::StateMachine as _;
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::low_level::node::{Format, Node, NodeOptions};
+use paxos::operations::backup::{Backup, Progress};
 use paxos::process::console::say;
 use paxos::service::RestoreOrder;
 use paxos::storage::MemoryStorage;
-use paxos::{
-    ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
-    StateMachine as _,
-};
+use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId, Slot};
 
 use crate::backup;
 use crate::config::deployment;
@@ -136,7 +136,7 @@ async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
     let head = file.fill_buf().map_err(|error| error.to_string())?;
     if head.starts_with(&backup::MAGIC) {
         backup::read(file).map_err(|error| error.to_string())
-    } else if head.starts_with(&paxos::backup::MAGIC) {
+    } else if head.starts_with(&paxos::operations::backup::MAGIC) {
         load_export(path, order).await
     } else if head.get(BOLT_MAGIC.0..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC.1)) {
         Err("it is a snapshot of etcd. Restore it with etcd's tools, start etcd on the result, and \

@@ -7,9 +7,12 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use paxos::low_level::node::Format;
 use paxos::quic::Identity;
 use paxos::storage::{StagedDir, Wal, WalOptions, private};
-use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId, format_pin, parse_pin};
+use paxos::types::cluster::{
+    ClusterId, GroupId, Member, Membership, ReplicaId, format_pin, parse_pin,
+};
 use serde::{Deserialize, Serialize};
 
 /// The config file's name in a member's directory.

@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use paxos::{Client, Leadership};
+use paxos::low_level::node::Client;
+use paxos::operations::status::Leadership;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
-use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
+use paxos::types::cluster::Slot;
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
+use paxos::{StateMachine, async_trait};
 use tokio::sync::watch;
 
 use crate::hub::{Hub, StreamId};

@@ -14,7 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_api::messages::ResponseHeader;
-use paxos::{Ballot, Client, Consistency, Leadership, Node, Service, Slot};
+use paxos::low_level::node::{Client, Node};
+use paxos::operations::status::Leadership;
+use paxos::types::cluster::{Ballot, Slot};
+use paxos::{Consistency, Service};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tonic::Status;
@@ -63,7 +66,7 @@ pub(crate) enum NodeHandle {
 }
 
 impl NodeHandle {
-    pub(crate) fn probes(&self) -> paxos::admin::Probes {
+    pub(crate) fn probes(&self) -> paxos::operations::admin::Probes {
         match self {
             Self::Node(node) => node.probes(),
             Self::Service(service) => service.probes(),

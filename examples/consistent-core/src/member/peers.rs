@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use paxos::{ReplicaId, Service};
+use paxos::Service;
+use paxos::types::cluster::ReplicaId;
 use serde::{Deserialize, Serialize};
 
 use crate::member::machine::Machine;

@@ -8,7 +8,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use bytes::Bytes;
-use paxos::Problem;
+use paxos::operations::status::Problem;
 use tokio::time::sleep;
 use tonic::Status;
 

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use paxos::core::pacing::Throttle;
-use paxos::{Client, ClusterId, Membership, ReplicaId};
+use paxos::low_level::node::Client;
+use paxos::types::cluster::{ClusterId, Membership, ReplicaId};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -64,7 +65,7 @@ pub(crate) struct Record {
 pub(crate) struct Entry {
     pub(crate) id: u64,
     /// The newest replica with this id.
-    pub(crate) replica: paxos::Member,
+    pub(crate) replica: paxos::types::cluster::Member,
     /// Empty until the member has started, as in etcd.
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
@@ -80,7 +81,7 @@ pub(crate) fn id_at(address: &str) -> u64 {
     u64::from_be_bytes(*first).max(1)
 }
 
-fn id_by_address(replica: &paxos::Member) -> u64 {
+fn id_by_address(replica: &paxos::types::cluster::Member) -> u64 {
     id_at(replica.addresses.first().map_or("", String::as_str))
 }
 
@@ -101,7 +102,7 @@ impl Roster {
     /// Creates the roster of a member under `run`. `is_https` is the scheme of all peer URLs.
     pub(crate) fn of_service(
         cluster: ClusterId,
-        own: &paxos::Member,
+        own: &paxos::types::cluster::Member,
         (name, client_urls): (&str, &[Url]),
         is_https: bool,
     ) -> Self {
@@ -119,7 +120,7 @@ impl Roster {
         bits as u64 ^ (bits >> 64) as u64
     }
 
-    pub(crate) fn id_of(&self, replica: &paxos::Member) -> u64 {
+    pub(crate) fn id_of(&self, replica: &paxos::types::cluster::Member) -> u64 {
         match self.source {
             Source::File(_) => replica.id.number().into(),
             Source::Records { .. } => id_by_address(replica),

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use paxos::Leadership;
+use paxos::operations::status::Leadership;
 use tokio::time::sleep;
 use tonic::Status;
 

@@ -23,7 +23,7 @@ impl Limit {
 
     /// Returns the share of each of this process's members, if the system reports a limit.
     pub(crate) fn detect(members: usize) -> Option<Self> {
-        let limit = paxos::capacity::memory_limit()?;
+        let limit = paxos::types::capacity::memory_limit()?;
         Some(Self::new(limit.bytes / members as u64, limit.bytes < limit.machine_bytes))
     }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
-use paxos::metrics::{MetricKind, Page};
+use paxos::types::metrics::{MetricKind, Page};
 use tonic::Code;
 use tonic::body::Body;
 

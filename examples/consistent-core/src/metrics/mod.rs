@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
-use paxos::Leadership;
+use paxos::operations::status::Leadership;
 use paxos::process::tls::Tls;
 use tokio::sync::watch;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
-use paxos::metrics::{MetricKind, Page};
+use paxos::types::metrics::{MetricKind, Page};
 
 use crate::api::cluster::ETCD_VERSION;
 use crate::member::Member;
@@ -23,7 +23,7 @@ pub(crate) fn render(member: &Member) -> String {
 fn state(member: &Member, page: &mut Page) {
     let summary = *member.summary.borrow();
     let status = member.node.status();
-    let leader = member.leader().map(paxos::Ballot::leader);
+    let leader = member.leader().map(paxos::types::cluster::Ballot::leader);
     let applied = summary.applied.number();
     let mut gauge = |names: &[&str], help, value: u64| {
         for name in names {

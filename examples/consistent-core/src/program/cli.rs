@@ -63,7 +63,7 @@ pub(crate) enum Invocation {
         /// A file from `etcdctl snapshot save` on this store or `paxosctl export`, or a backup URL
         file: PathBuf,
         /// Take the URL's newest backup from before this time, such as 2027-01-08T17:00 (UTC)
-        #[arg(long, value_name = "TIME", value_parser = paxos::archive::parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = paxos::operations::backup_store::parse_time)]
         before: Option<std::time::SystemTime>,
         #[command(flatten)]
         target: Target,

@@ -14,7 +14,8 @@ use paxos::process::console::say;
 use paxos::process::{Allowance, log, systemd};
 use paxos::quic::Carrier;
 use paxos::settings::LogFormat;
-use paxos::{ReplicaId, StopReason};
+use paxos::types::cluster::ReplicaId;
+use paxos::types::error::StopReason;
 use server_kit::program::{Supervisor, run_with_parser};
 use tracing::Level;
 

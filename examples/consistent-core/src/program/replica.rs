@@ -7,10 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::admin::{AdminOptions, AdminServing, Probes};
+use paxos::Consistency;
+use paxos::low_level::node::{Config, Node, NodeOptions};
+use paxos::operations::admin::{AdminOptions, AdminServing, Probes};
 use paxos::process::{Allowance, Port, bind, monitor};
 use paxos::quic::{Carrier, QuicOptions, QuicTransport};
-use paxos::{Config, Consistency, Node, NodeOptions, StopReason};
+use paxos::types::error::StopReason;
 use tokio::task::JoinSet;
 
 use crate::config::layout::Layout;
@@ -139,7 +141,7 @@ impl Replica {
     }
 
     #[cfg(test)]
-    pub(crate) fn problems(&self) -> &paxos::Problems {
+    pub(crate) fn problems(&self) -> &paxos::operations::status::Problems {
         self.node.problems()
     }
 

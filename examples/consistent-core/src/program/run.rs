@@ -4,11 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{self, try_join_all};
+use paxos::Settings;
 use paxos::process::console::{self, say};
 use paxos::process::{Allowance, Port, monitor, systemd};
-use paxos::service::{Opener, Service};
-use paxos::settings::Codec;
-use paxos::{Epoch, Health, Settings, SettingsError, Slot};
+use paxos::service::{Health, Opener, Service};
+use paxos::settings::{Codec, SettingsError};
+use paxos::types::cluster::{Epoch, Slot};
 use server_kit::listen::bind_status;
 use server_kit::program::Supervisor;
 use tokio::task::JoinSet;
@@ -207,7 +208,7 @@ impl Opened {
 
         // A new address may not be recorded yet.
         let advertised = deployment.settings.advertise.clone().map(|address| vec![address]);
-        let own = &paxos::Member {
+        let own = &paxos::types::cluster::Member {
             addresses: advertised.unwrap_or(own.addresses.clone()),
             ..own.clone()
         };

@@ -193,7 +193,7 @@ async fn answer_probe(
         };
         let mut response = Response::new(Full::new(Bytes::from(text)));
         *response.status_mut() = status;
-        let kind = http::HeaderValue::from_static(paxos::metrics::CONTENT_TYPE);
+        let kind = http::HeaderValue::from_static(paxos::types::metrics::CONTENT_TYPE);
         response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
         async move { Ok::<_, Infallible>(response) }
     });

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use http::{Response, StatusCode, Uri, header};
 use http_body_util::Full;
-use paxos::Ballot;
+use paxos::types::cluster::Ballot;
 use serde::Serialize;
 use tonic::body::Body;
 
@@ -36,7 +36,7 @@ pub(crate) async fn answer(member: &Member, uri: Uri, with_status: bool) -> Resp
                 format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}"}}"#);
             (StatusCode::OK, JSON, versions)
         }
-        "/metrics" => (StatusCode::OK, paxos::metrics::CONTENT_TYPE, page::render(member)),
+        "/metrics" => (StatusCode::OK, paxos::types::metrics::CONTENT_TYPE, page::render(member)),
         path => match probes::checks(member, path, query).await {
             Some((status, text)) => (status, TEXT, text),
             None => (StatusCode::NOT_FOUND, TEXT, "not found\n".to_owned()),
@@ -94,7 +94,7 @@ impl Status {
             bytes: summary.bytes,
             leases: summary.leases,
             watches: member.watches.load(Ordering::Relaxed),
-            memory: paxos::capacity::resident_bytes().unwrap_or_default(),
+            memory: paxos::types::capacity::resident_bytes().unwrap_or_default(),
             digest: format!("{:032x}", summary.digest),
         }
     }

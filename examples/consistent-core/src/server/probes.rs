@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use etcd_api::messages::RangeRequest;
 use http::StatusCode;
-use paxos::{DiskSpace, StopReason};
+use paxos::operations::status::DiskSpace;
+use paxos::types::error::StopReason;
 use serde_json::json;
 use tonic::Code;
 

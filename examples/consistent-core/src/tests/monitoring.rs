@@ -25,7 +25,9 @@ async fn member_without_a_quorum_is_live_but_not_ready() {
     assert_eq!(get(port, "/readyz").await, (200, "ok\n".to_owned()));
     assert_eq!(get(port, "/livez?verbose").await.1, "[+]serializable_read ok\nok\n");
 
-    core.replicas[0].problems().report(paxos::Problem::unready("test", "it broke", "fix it"));
+    core.replicas[0]
+        .problems()
+        .report(paxos::operations::status::Problem::unready("test", "it broke", "fix it"));
     for path in ["/readyz", "/health"] {
         let (status, text) = get(port, path).await;
         assert!(status == 503 && text.contains("it broke; fix it"), "{path}: {status} {text}");

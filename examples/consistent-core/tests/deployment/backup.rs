@@ -4,8 +4,8 @@ use std::fs;
 use std::net::TcpStream;
 
 use paxos::Settings;
-use paxos::archive::StoredBackup;
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::StoredBackup;
 use serde_json::Value;
 use testkit::{Minio, find_program};
 
@@ -53,7 +53,7 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     // The log records that a write is committed only with a later one.
     cluster.ctl(0, "lease grant 3600").unwrap();
     cluster.members[0] = None;
-    paxos::backup::export_stopped(log, export).unwrap();
+    paxos::operations::backup::export_stopped(log, export).unwrap();
 
     cluster.wipe(0);
     let saved = fs::read(cluster.dir().join("saved")).unwrap();

@@ -13,10 +13,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use paxos::Consistency;
 use paxos::core::membership::{LeaseTerms, Member, Membership, MembershipError, WINDOW_DEFAULT};
 use paxos::core::quorum::QuorumRule;
+use paxos::low_level::node::Format;
 use paxos::quic::Carrier;
-use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId, format_pin, parse_pin};
+use paxos::types::cluster::{ClusterId, Epoch, GroupId, ReplicaId, format_pin, parse_pin};
 use resp_server::usage::is_forbidden;
 use serde::Deserialize;
 use toml::Spanned;

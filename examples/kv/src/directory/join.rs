@@ -9,9 +9,10 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
-use paxos::{Change, Format, KeyPin, Member, Membership, format_pin};
+use paxos::low_level::node::Format;
+use paxos::operations::admin::{Answer, MembersReport, Request};
+use paxos::types::cluster::{Change, KeyPin, Member, Membership, format_pin};
 
 use crate::directory::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
 use crate::program::cli::JoinOptions;

@@ -10,12 +10,14 @@ use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::backup::Backup;
+use paxos::Consistency;
+use paxos::low_level::node::Format;
+use paxos::operations::backup::Backup;
 use paxos::quic::{Carrier, Identity, listen_address};
 use paxos::storage::atomic::{Access, Fsync, write_atomically};
 use paxos::storage::inspect::Inspection;
 use paxos::storage::{StagedDir, Wal, private};
-use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
+use paxos::types::cluster::{ClusterId, GroupId, KeyPin, Member, ReplicaId};
 
 use crate::directory::config::{self, FILE, Settings};
 use crate::program::cli::{LOOPBACK, SnapshotPolicy};

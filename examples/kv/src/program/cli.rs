@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
+use paxos::Consistency;
 use paxos::quic::Carrier;
-use paxos::{Consistency, ReplicaId};
+use paxos::types::cluster::ReplicaId;
 use resp_server::access::AccessOptions;
 use resp_server::usage::{self, Parsed, address, addresses, is_forbidden};
 

@@ -10,11 +10,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
-use paxos::backup::Backup;
+use paxos::low_level::memory_transport::MemoryNetwork;
+use paxos::low_level::node::Format;
+use paxos::operations::backup::Backup;
 use paxos::process::Allowance;
 use paxos::process::console::say;
 use paxos::storage::StagedDir;
-use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
+use paxos::types::cluster::ReplicaId;
+use paxos::types::error::StopReason;
 use resp_server::access::Access;
 use resp_server::budget::Budget;
 use resp_server::server::Shared;

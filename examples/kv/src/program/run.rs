@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use paxos::process::console::say;
 use paxos::process::{Allowance, monitor};
-use paxos::service::{Opener, Service};
-use paxos::settings::Codec;
-use paxos::{Consistency, Health, Settings, Slot};
+use paxos::service::{Health, Opener, Service};
+use paxos::settings::{Codec, SettingsError};
+use paxos::types::cluster::Slot;
+use paxos::{Consistency, Settings};
 use resp_server::budget::Budget;
 use resp_server::listen::listen;
 use resp_server::server::Shared;
@@ -77,7 +78,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
 }
 
 /// Returns kv's limits, overridden by the environment and then by the flags.
-fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, paxos::SettingsError> {
+fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, SettingsError> {
     let mut settings = Settings::default();
     settings.application = Some("kv".to_owned());
     settings.codec = Codec::Postcard;

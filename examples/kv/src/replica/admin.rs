@@ -3,8 +3,8 @@
 //! If the default socket cannot be created (its path is too long, or the disk is full), the replica
 //! logs a warning and runs without one. If the path came from `--admin`, it fails to start.
 
-use paxos::Node;
-use paxos::admin::{AdminOptions, AdminServing};
+use paxos::low_level::node::Node;
+use paxos::operations::admin::{AdminOptions, AdminServing};
 
 use crate::directory::config::Settings;
 use crate::replica::machine::Machine;

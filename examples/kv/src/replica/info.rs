@@ -2,7 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
+use paxos::operations::status::{DiskSpace, NodeStatus, SnapshotStatus};
+use paxos::service::Health;
+use paxos::types::cluster::Slot;
+use paxos::types::metrics::Metrics;
 use resp_server::info::Section;
 use resp_server::server::Shared;
 use tokio::runtime::Handle;
@@ -76,7 +79,7 @@ fn clients(shared: &Shared) -> String {
 fn memory_use(summary: &Summary, shared: &Shared) -> String {
     let data = memory::data_bytes(summary.keys, summary.bytes);
     Section::new("Memory")
-        .line("used_memory_rss", paxos::capacity::resident_bytes().unwrap_or(0))
+        .line("used_memory_rss", paxos::types::capacity::resident_bytes().unwrap_or(0))
         .line("used_memory_rss_bound", shared.memory_bound as u64 + data)
         .line("used_memory_dataset", summary.bytes)
         .line("client_buffers_free", shared.budget.free())

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use futures::stream::{self, StreamExt};
-use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
+use paxos::types::cluster::Slot;
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
+use paxos::{StateMachine, async_trait};
 use resp_server::expiry::wall_clock;
 
 use crate::replica::memory;

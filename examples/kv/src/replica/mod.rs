@@ -15,14 +15,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use paxos::admin::{AdminServing, Probes};
+use paxos::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
+use paxos::low_level::node::{Client, Config, Node, NodeOptions, TraceFile};
+use paxos::operations::admin::{AdminServing, Probes};
 use paxos::process::{Allowance, monitor};
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use paxos::{
-    Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
-    RaiseError, Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
-};
+use paxos::types::cluster::ReplicaId;
+use paxos::types::error::{RaiseError, Rejection, StopReason, Uncertainty};
+use paxos::{ClientError, Consistency};
 use resp_server::server::Shared;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use paxos::{ClockStatus, Leadership, Node};
+use paxos::low_level::node::Node;
+use paxos::operations::status::{ClockStatus, Leadership};
 
 use crate::replica::machine::{Machine, Published};
 use crate::store::Command;

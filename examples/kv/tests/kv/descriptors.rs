@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 
-use paxos::admin::Request;
+use paxos::operations::admin::Request;
 use testkit::{PATIENCE, wait_for};
 
 use crate::support::client::{Answer, Client};

@@ -199,7 +199,10 @@ fn export_writes_only_the_backup_to_standard_output() {
     for output in [of_running, of_stopped] {
         let file = site.scratch.path().join("backup");
         fs::write(&file, &output.stdout).unwrap();
-        assert_eq!(paxos::backup::Backup::open(&file).unwrap().application(), Some("kv"));
+        assert_eq!(
+            paxos::operations::backup::Backup::open(&file).unwrap().application(),
+            Some("kv")
+        );
         assert!(String::from_utf8_lossy(&output.stdout).contains("the-exported-value"));
     }
     let mut names = fs::read_dir(site.dir(1)).unwrap().map(|entry| entry.unwrap().file_name());
@@ -216,7 +219,8 @@ fn init_refuses_the_backup_of_another_application() {
     nodes[0].kill();
     let log = site.dir(1).join("replica/data");
     let file = site.scratch.path().join("backup");
-    paxos::backup::export_stopped_group(&log, None, Some("shard-store"), &file).unwrap();
+    paxos::operations::backup::export_stopped_group(&log, None, Some("shard-store"), &file)
+        .unwrap();
 
     let mut init = testkit::command(binary());
     let mut init = Process::spawn(

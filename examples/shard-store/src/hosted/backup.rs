@@ -4,8 +4,8 @@ use core::pin::pin;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, sink, stream};
-use paxos::archive::{Download, Upload};
 use paxos::async_trait;
+use paxos::operations::backup_store::{Download, Upload};
 use paxos::service::{Dump, DumpError};
 
 use super::Hosted;

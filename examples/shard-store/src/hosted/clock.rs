@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use paxos::time::{
+use paxos::sharding::clocks::{
     BoundedClock as _, ClockFault, ClockGuard, Interval, PeerReading, SystemClock, Timestamp,
 };
 

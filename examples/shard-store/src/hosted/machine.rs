@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use futures::{StreamExt as _, stream};
-use paxos::{Batch, GroupId, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait};
+use paxos::types::cluster::{GroupId, Slot};
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream};
+use paxos::{StateMachine, async_trait};
 
 use crate::shard::{Command, Query, Reply, Restore, Shard};
 use crate::store::lock;

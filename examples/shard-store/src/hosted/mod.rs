@@ -13,11 +13,12 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::{join_all, join4};
-use paxos::host::Host;
-use paxos::placement::ShardMap;
+use paxos::low_level::host::Host;
+use paxos::operations::status::Problem;
 use paxos::settings::Codec;
-use paxos::time::ClockFault;
-use paxos::{HostService, Kinds, Problem, ServiceError, Settings};
+use paxos::sharding::clocks::ClockFault;
+use paxos::sharding::placement::ShardMap;
+use paxos::{HostService, Kinds, ServiceError, Settings};
 use tokio::time::sleep;
 
 use self::clock::Clock;

@@ -4,7 +4,8 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use paxos::Problem;
+use paxos::operations::status::Problem;
+use paxos::types::capacity::resident_bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -44,8 +45,7 @@ impl Hosted {
 
             // A disk that hangs must not hold up the report of problems.
             let dir = dir.clone();
-            let measure =
-                move || (paxos::capacity::resident_bytes(), dir.as_deref().and_then(vitals::disk));
+            let measure = move || (resident_bytes(), dir.as_deref().and_then(vitals::disk));
             measuring.get_or_insert_with(|| spawn_blocking(measure));
             sleep(MEASURE_INTERVAL).await;
             if let Some(measured) = measuring.take_if(|task| task.is_finished()) {

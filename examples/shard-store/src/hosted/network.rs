@@ -9,10 +9,11 @@ use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use paxos::capacity::Shortage;
-use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
-use paxos::time::{ClockFault, Interval, PeerReading, Timestamp};
-use paxos::{ClientError, Consistency, Group, GroupId, HostService, ReplicaId, Slot};
+use paxos::sharding::clocks::{ClockFault, Interval, PeerReading, Timestamp};
+use paxos::sharding::placement::{MAP_GROUP, MapCommand, ShardMap};
+use paxos::types::capacity::Shortage;
+use paxos::types::cluster::{GroupId, ReplicaId, Slot};
+use paxos::{ClientError, Consistency, Group, HostService};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,10 @@
 
 use core::time::Duration;
 
-use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
-use paxos::{ClientError, GroupId, Rejection};
+use paxos::ClientError;
+use paxos::sharding::placement::{MAP_GROUP, MapCommand, ShardMap};
+use paxos::types::cluster::GroupId;
+use paxos::types::error::Rejection;
 use serde::de::DeserializeOwned;
 
 use super::network::{Network, Request, encode, failure};

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use paxos::GroupId;
-use paxos::placement::MapCommand;
+use paxos::sharding::placement::MapCommand;
+use paxos::types::cluster::GroupId;
 use tokio::time::sleep;
 
 use super::Hosted;

@@ -2,8 +2,8 @@
 //!
 //! They only let the backup finish. Without one, its reads are refused rather than wrong.
 
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 
 use super::{HISTORY_BYTES_MAX, RETENTION, Refusal, Reply, Shard};
 

@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::row::Row;

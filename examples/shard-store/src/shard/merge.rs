@@ -1,7 +1,7 @@
 //! A shard's side of a merge: closing, or taking over the span that follows its own.
 
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 
 use super::{Refusal, Shard, Step};
 

@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::key::Key;

@@ -23,8 +23,8 @@ mod tests;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::placement::Span;
-use paxos::time::{HybridClock, Timestamp};
+use paxos::sharding::clocks::{HybridClock, Timestamp};
+use paxos::sharding::placement::Span;
 use serde::{Deserialize, Serialize};
 
 pub use self::image::Restore;

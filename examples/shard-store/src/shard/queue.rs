@@ -5,7 +5,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;

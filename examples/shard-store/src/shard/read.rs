@@ -5,8 +5,8 @@
 
 use core::ops::Bound;
 
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 
 use super::{Lock, Query, Refusal, Reply, Shard, within_limit};
 use crate::key::Key;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::op::OVERHEAD;

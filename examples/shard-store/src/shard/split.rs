@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 
 use super::image::{Record, chunks};
 use super::row::{Entry, Row};

@@ -4,8 +4,8 @@ use core::ops::Bound;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 
 use super::row::{Entry, Row, VERSION_BYTES};
 use crate::key::{Database, Key};

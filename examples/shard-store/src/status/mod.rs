@@ -6,14 +6,14 @@
 //! | `/details` | The shards, clocks and request rates. It reloads itself. |
 //! | `/paused` | That page without reloading, for screen readers and for copying text. |
 //! | `/status.json` | The [`Overview`](crate::Overview), with the verdict, the merges and each host's measurements. |
-//! | `/readyz`, `/livez`, `/metrics` | The library's [`Probes`](paxos::admin::Probes). |
+//! | `/readyz`, `/livez`, `/metrics` | The library's [`Probes`](paxos::operations::admin::Probes). |
 //!
 //! There is no authentication, and the boundaries of shards reveal keys.
 
 mod page;
 mod report;
 
-use paxos::admin::ProbeResponse;
+use paxos::operations::admin::ProbeResponse;
 use tokio::net::TcpListener;
 
 use self::report::Report;

@@ -94,7 +94,9 @@ impl Report {
             (state, format!("{} of {} shards cannot serve ({first})", outages.len(), shards.len()))
         } else if reachable().all(|host| host.clock_fault.is_some()) {
             (State::Down, "every host refuses requests because of its clock".to_owned())
-        } else if reachable().all(|host| problems(host.id).any(paxos::Problem::is_unready)) {
+        } else if reachable()
+            .all(|host| problems(host.id).any(paxos::operations::status::Problem::is_unready))
+        {
             (State::Down, "no host is ready".to_owned())
         } else if let Some(host) = hosts.iter().find(|host| !host.is_reachable) {
             (State::Degraded, format!("all shards serve, but host {} is unreachable", host.id))

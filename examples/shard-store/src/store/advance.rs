@@ -3,8 +3,8 @@
 use std::mem;
 
 use futures::channel::oneshot;
-use paxos::GroupId;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::types::cluster::GroupId;
 
 use super::{Store, lock};
 use crate::environment::{Environment, Failure};

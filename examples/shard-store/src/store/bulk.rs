@@ -3,9 +3,9 @@
 use core::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use paxos::GroupId;
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
+use paxos::types::cluster::GroupId;
 
 use super::read::unexpected;
 use super::{Backoff, Session, Setback, Store};

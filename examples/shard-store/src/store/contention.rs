@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use futures::future::{join_all, select};
-use paxos::GroupId;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::types::cluster::GroupId;
 
 use super::queue::{Member, Ticket};
 use super::write::{Write, Written};

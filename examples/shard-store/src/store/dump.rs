@@ -7,10 +7,10 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{Sink, SinkExt as _};
-use paxos::GroupId;
-use paxos::placement::Span;
 use paxos::service::DumpError;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
+use paxos::types::cluster::GroupId;
 
 use super::bulk::AHEAD_MAX;
 use super::dump_format::{frame, header};

@@ -6,8 +6,8 @@
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
-use paxos::placement::Span;
 use paxos::service::DumpError;
+use paxos::sharding::placement::Span;
 
 /// Includes the version.
 const MAGIC: &[u8] = b"shard-store dump 1\n";

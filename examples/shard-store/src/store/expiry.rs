@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use futures::future::join_all;
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 use resp_server::expiry::Expiry;
 
 use super::{Backoff, Page, Session, Setback, Store};

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::BoxStream;
-use paxos::GroupId;
-use paxos::placement::{MapCommand, Span};
 use paxos::service::DumpError;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::{MapCommand, Span};
+use paxos::types::cluster::GroupId;
 
 use super::Store;
 use super::dump::{PATIENCE, RETRY_PAUSE, describe};

@@ -24,10 +24,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{Either, select};
-use paxos::GroupId;
 use paxos::core::pacing;
-use paxos::placement::{ShardMap, Span};
-use paxos::time::{Interval, Timestamp};
+use paxos::sharding::clocks::{Interval, Timestamp};
+use paxos::sharding::placement::{ShardMap, Span};
+use paxos::types::cluster::GroupId;
 
 use self::advance::Advances;
 pub(crate) use self::bulk::AHEAD_MAX;

@@ -1,7 +1,7 @@
 //! Runs pipelined commands, which must take effect in order but need not be atomic together.
 
 use futures::future::try_join_all;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 
 use super::{Routed, Session, Setback, Store, place};
 use crate::environment::Environment;

@@ -9,7 +9,7 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 
 use futures::channel::oneshot;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 
 use super::lock;
 use crate::error::StoreError;

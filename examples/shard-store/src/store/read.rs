@@ -3,9 +3,9 @@
 use core::time::Duration;
 
 use futures::future::try_join_all;
-use paxos::GroupId;
-use paxos::placement::Span;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
+use paxos::types::cluster::GroupId;
 
 use super::expiry::take_deadline;
 use super::snapshot::{Seen, newest};

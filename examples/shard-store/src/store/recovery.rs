@@ -8,7 +8,7 @@ use std::mem;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 
 use super::read::unexpected;
 use super::{Backoff, Setback, Store, lock};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
 use resp_server::expiry::{Expiry, Requirement};
 use resp_server::jobs::Verdict;
 use resp_server::limits::WORKSPACE_BYTES_MAX;

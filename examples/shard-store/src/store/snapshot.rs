@@ -7,8 +7,8 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use paxos::GroupId;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::types::cluster::GroupId;
 
 use super::{Backoff, Setback, Store};
 use crate::environment::Environment;

@@ -10,8 +10,8 @@
 use core::time::Duration;
 
 use futures::future::join_all;
-use paxos::GroupId;
-use paxos::time::Timestamp;
+use paxos::sharding::clocks::Timestamp;
+use paxos::types::cluster::GroupId;
 
 use super::read::unexpected;
 use super::{Backoff, Routed, Setback, Store, place};

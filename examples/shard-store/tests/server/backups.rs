@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use paxos::Settings;
-use paxos::archive::{Destination, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{Destination, StoredBackup};
 use resp_client::{Client, Reply};
 use tempfile::TempDir;
 use testkit::{Minio, Process};

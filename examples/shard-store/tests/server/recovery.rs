@@ -6,11 +6,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use paxos::admin::{Answer, ChangeRequest, RecoveryRequest, Request};
-use paxos::backup::Progress;
+use paxos::operations::admin::{Answer, ChangeRequest, RecoveryRequest, Request};
+use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
 use paxos::storage::WalOptions;
-use paxos::{GroupId, ReplicaId};
+use paxos::types::cluster::{GroupId, ReplicaId};
 use tempfile::TempDir;
 
 use crate::cluster::retry;

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use paxos::archive::{BackupOptions, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::restore_stored;
 use testkit::Process;
 use tokio::runtime::Runtime;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use paxos::core::sim::Rng;
-use paxos::placement::MapCommand;
+use paxos::sharding::placement::MapCommand;
 use paxos::sim::transactions::{Isolation, Outcome, check_appends, check_bank};
 use shard_store::{Environment as _, Layout, Placer, Store, key};
 

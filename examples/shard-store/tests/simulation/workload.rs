@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::core::sim::Rng;
-use paxos::placement::Span;
+use paxos::sharding::placement::Span;
 use paxos::sim::transactions::{self, Transaction};
 use shard_store::key::{Database, Key};
 use shard_store::op::{Action, Condition, End, Op, Outcome};

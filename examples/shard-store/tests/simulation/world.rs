@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, select};
-use paxos::GroupId;
 use paxos::core::sim::Rng;
-use paxos::placement::{MapCommand, ShardMap};
-use paxos::time::{ClockFault, Interval, Timestamp};
+use paxos::sharding::clocks::{ClockFault, Interval, Timestamp};
+use paxos::sharding::placement::{MapCommand, ShardMap};
+use paxos::types::cluster::GroupId;
 use shard_store::environment::{Environment, Failure};
 use shard_store::shard::{Command, Query, Reply, Restore, Shard};
 

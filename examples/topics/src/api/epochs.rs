@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 
 use super::leaders::{self, Leader};
 use crate::broker::Broker;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use paxos::{GroupId, ReplicaId};
+use paxos::types::cluster::{GroupId, ReplicaId};
 use tokio::time::Instant;
 
 use crate::broker::{Broker, Lagging};

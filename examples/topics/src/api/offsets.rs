@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 
 use super::groups::coordinator_of;
 use crate::broker::Broker;

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use paxos::{GroupId, Node, ReplicaId};
+use paxos::low_level::node::Node;
+use paxos::types::cluster::{GroupId, ReplicaId};
 use tokio::time::sleep;
 
 use super::Broker;

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use paxos::{GroupError, GroupId};
+use paxos::service::GroupError;
+use paxos::types::cluster::GroupId;
 use tokio::time::timeout;
 
 use super::Broker;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -10,7 +10,9 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use paxos::{Consistency, GroupId, Slot};
+use paxos::Consistency;
+use paxos::low_level::node::Node;
+use paxos::types::cluster::{GroupId, Slot};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -169,7 +171,7 @@ impl Broker {
     /// Updates the local copy after each command.
     pub(super) async fn follow_metadata(self) {
         loop {
-            if let Some(mut commands) = self.0.metadata.node().map(paxos::Node::commands)
+            if let Some(mut commands) = self.0.metadata.node().map(Node::commands)
                 && self.read(Consistency::Linearizable).await.is_some()
             {
                 // The stream ends when a snapshot replaces the state.

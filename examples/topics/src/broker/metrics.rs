@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use paxos::metrics::{MetricKind, Page};
+use paxos::types::metrics::{MetricKind, Page};
 
 use super::Broker;
 

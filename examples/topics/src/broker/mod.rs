@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use paxos::settings::Codec;
-use paxos::{AppNode, ClusterId, HostService, Kinds, ServiceError, Settings};
+use paxos::types::cluster::ClusterId;
+use paxos::{AppNode, HostService, Kinds, ServiceError, Settings};
 use tokio::sync::{Semaphore, watch};
 
 pub use self::balance::spread_leaders;

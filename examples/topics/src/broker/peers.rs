@@ -6,8 +6,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 use std::time::Duration;
 
-use paxos::host::Host;
-use paxos::{GroupId, HostInfo, Problem, ReplicaId};
+use paxos::low_level::host::Host;
+use paxos::operations::status::Problem;
+use paxos::service::HostInfo;
+use paxos::types::cluster::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::subscriber::{NoSubscriber, with_default};

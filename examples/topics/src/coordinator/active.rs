@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
-use paxos::{App as _, ClientError, Consistency, Group, Rejection, Slot};
+use paxos::types::cluster::Slot;
+use paxos::types::error::Rejection;
+use paxos::{App as _, ClientError, Consistency, Group};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 

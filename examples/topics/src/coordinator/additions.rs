@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 use tokio::sync::Mutex;
 
 use super::{Active, Addition, Command, Origin};

@@ -15,7 +15,8 @@ mod timers;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use paxos::{GroupId, HostService, Kinds};
+use paxos::types::cluster::GroupId;
+use paxos::{HostService, Kinds};
 
 pub(crate) use self::active::Active;
 pub use self::member::{Caller, Profile};

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use paxos::{App, Context, GroupId};
+use paxos::types::cluster::GroupId;
+use paxos::{App, Context};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{GROUPS_MAX, Room, STATE_BYTES_MAX};

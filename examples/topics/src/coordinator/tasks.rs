@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
+use paxos::operations::status::Problem;
 use paxos::service::LeaderTask;
-use paxos::{Group, GroupId, HostService, Problem};
+use paxos::types::cluster::GroupId;
+use paxos::{Group, HostService};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::timeline::{TIMELINES_MAX, Timeline};

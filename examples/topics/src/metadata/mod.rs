@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use paxos::{App, Context, GroupId};
+use paxos::types::cluster::GroupId;
+use paxos::{App, Context};
 use serde::{Deserialize, Serialize};
 
 pub use self::epochs::{Epoch, Epochs};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use paxos::GroupId;
+use paxos::types::cluster::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::config::Overrides;

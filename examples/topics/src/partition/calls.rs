@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use paxos::{GroupId, HostService};
+use paxos::HostService;
+use paxos::types::cluster::GroupId;
 
 use super::machine::Partition;
 use crate::timeline::{Timeline, Timelines};

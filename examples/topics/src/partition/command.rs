@@ -1,7 +1,7 @@
 //! The commands of a partition, and their encoding in the replicated log.
 
 use bytes::Bytes;
-use paxos::codec::{CodecError, CommandCodec, Encoded};
+use paxos::types::codec::{CodecError, CommandCodec, Encoded};
 use serde::{Deserialize, Serialize};
 
 use super::BATCH_BYTES_MAX;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use paxos::SnapshotStream;
+use paxos::types::machine::SnapshotStream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -12,10 +12,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt};
-use paxos::{
-    Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateDir, StateFiles, StateMachine,
-    async_trait,
-};
+use paxos::types::cluster::Slot;
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateFiles};
+use paxos::{StateDir, StateMachine, async_trait};
 use tokio::sync::watch;
 
 use super::command::{Append, Command, Reply};

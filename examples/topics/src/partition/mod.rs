@@ -27,7 +27,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use paxos::{GroupId, HostService, Kinds, ReplicaId, StateDir};
+use paxos::types::cluster::{GroupId, ReplicaId};
+use paxos::{HostService, Kinds, StateDir};
 use tokio::sync::Semaphore;
 
 pub use self::calls::timeline_end;

@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use paxos::{DamagedPart, RepairStep, Scrubbed, StateFiles};
+use paxos::types::machine::{DamagedPart, RepairStep, Scrubbed, StateFiles};
 use tokio::sync::watch;
 
 use super::files::Damage;

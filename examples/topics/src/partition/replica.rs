@@ -3,7 +3,11 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use paxos::{Client, ClientError, Consistency, GroupId, HostService, Leadership, Rejection, Slot};
+use paxos::low_level::node::Client;
+use paxos::operations::status::Leadership;
+use paxos::types::cluster::{GroupId, Slot};
+use paxos::types::error::Rejection;
+use paxos::{ClientError, Consistency, HostService};
 use tokio::sync::watch;
 
 use super::command::{Command, Reply};

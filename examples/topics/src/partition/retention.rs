@@ -4,7 +4,8 @@
 
 use std::time::SystemTime;
 
-use paxos::{GroupId, HostService};
+use paxos::HostService;
+use paxos::types::cluster::GroupId;
 
 use super::command::Command;
 use super::expiry::Expiry;

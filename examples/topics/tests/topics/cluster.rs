@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use tempfile::TempDir;
 use testkit::{Process, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};

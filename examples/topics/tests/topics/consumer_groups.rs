@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use paxos::admin::{Answer, Request as AdminRequest};
-use paxos::archive::StoredBackup;
-use paxos::backup::Progress;
+use paxos::operations::admin::{Answer, Request as AdminRequest};
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::StoredBackup;
 use testkit::eventually;
 use tokio::time::timeout;
 use topics::coordinator::limits::*;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{BufMut, Bytes};
-use paxos::{App, Context, GroupId, Slot};
+use paxos::types::cluster::{GroupId, Slot};
+use paxos::{App, Context};
 use topics::coordinator::Phase::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 use topics::coordinator::limits::{GROUPS_MAX, MEMBERS_MAX, STATE_BYTES_MAX};
 use topics::coordinator::*;

@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use paxos::archive::{BackupOptions, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::restore_stored;
 use tempfile::TempDir;
 use testkit::eventually;

@@ -48,7 +48,9 @@ use crate::types::request::{Applied, Consistency, Delivery};
 ///
 /// ```no_run
 /// use paxos::core::port::ClientConnector;
-/// use paxos::{ClientError, ClusterId, RemoteClient, RemoteOptions, StateMachine};
+/// use paxos::low_level::remote::{RemoteClient, RemoteOptions};
+/// use paxos::types::cluster::ClusterId;
+/// use paxos::{ClientError, StateMachine};
 ///
 /// // `connector` is, for example, a `paxos::quic::QuicConnector`.
 /// async fn add_seven<Counter>(

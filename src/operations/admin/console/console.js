@@ -3,7 +3,7 @@
 "use strict";
 
 /**
- * The fields that the page uses. `paxos::admin::ClusterReport` describes them.
+ * The fields that the page uses. `paxos::operations::admin::ClusterReport` describes them.
  * @typedef {{name: string, severity: string, cause: string, remedy: string}} Problem
  * @typedef {{role: string, release: string, uptime_ms: number, room: string, stopped: ?string}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use paxos::quic::listen_address;
-use paxos::{Credentials, Secret, Settings};
+use paxos::settings::Credentials;
+use paxos::{Secret, Settings};
 
 use crate::config::flags::Flags;
 use crate::config::url::{List, Url};

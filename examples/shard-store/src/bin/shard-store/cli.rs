@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
+use paxos::Settings;
 use paxos::process::Allowance;
-use paxos::{Settings, SettingsError};
+use paxos::settings::SettingsError;
 use resp_server::access::AccessOptions;
 use resp_server::usage::address;
 use server_kit::demo::BASE_PORT_MAX;

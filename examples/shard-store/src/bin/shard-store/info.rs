@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use paxos::Health;
+use paxos::service::Health;
 use resp_server::connection::Handler as _;
 use resp_server::info::Section;
 

@@ -1,7 +1,7 @@
 //! The commands that page through a span of keys. Each page is a snapshot, but the whole is not.
 
 use bytes::Bytes;
-use paxos::placement::Span;
+use paxos::sharding::placement::Span;
 use resp_server::arguments::SYNTAX_ERROR;
 use resp_server::failure::Failure;
 use resp_server::limits::LONG_REPLY_BYTES_MAX;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use paxos::placement::Span;
+use paxos::sharding::placement::Span;
 use resp_server::builtin::Builtin;
 use resp_server::failure::Failure;
 use resp_server::jobs::{self, Step, Verdict};

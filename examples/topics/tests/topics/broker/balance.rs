@@ -1,6 +1,6 @@
 //! The choice of a topic's leaders.
 
-use paxos::{GroupId, ReplicaId};
+use paxos::types::cluster::{GroupId, ReplicaId};
 use topics::broker::spread_leaders;
 
 /// Returns the leaders of partitions whose ids all select their first replica.

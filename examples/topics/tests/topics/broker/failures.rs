@@ -2,12 +2,13 @@
 
 use std::{env, fs};
 
-use paxos::admin::{Answer, ChangeRequest, RecoveryRequest, Request};
-use paxos::archive::{Destination, StoredBackup};
-use paxos::backup::Progress;
+use paxos::Settings;
+use paxos::operations::admin::{Answer, ChangeRequest, RecoveryRequest, Request};
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{Destination, StoredBackup};
 use paxos::service::{Survivors, restore_stored};
 use paxos::storage::WalOptions;
-use paxos::{GroupId, Settings};
+use paxos::types::cluster::GroupId;
 use testkit::eventually;
 use topics::kafka::{CreateTopicsRequest, ErrorCode, MetadataResponse, ProduceRequest};
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use paxos::{App as _, Context, Slot};
+use paxos::types::cluster::Slot;
+use paxos::{App as _, Context};
 use topics::metadata::{Action, Change, Command, Format, Metadata};
 use topics::timeline::Timeline;
 

@@ -8,7 +8,7 @@ mod metadata;
 mod program;
 mod survivors;
 
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use testkit::eventually;
 use topics::kafka::{ByTopic, ErrorCode, InitProducerIdRequest, ProducePartition, ProduceRequest};
 

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use paxos::GroupId;
 use paxos::operations::admin::{Answer, Request};
 use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
 use paxos::storage::WalOptions;
+use paxos::types::cluster::GroupId;
 use testkit::eventually;
 
 use super::append;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use testkit::eventually;
 use tokio::time::timeout;
 use topics::kafka::{

@@ -13,9 +13,10 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use paxos::{
-    CommandCodec, Encoded, LogClock, Slot, SnapshotError, SnapshotStream, StateDir, StateMachine,
-};
+use paxos::types::cluster::{LogClock, Slot};
+use paxos::types::codec::{CommandCodec, Encoded};
+use paxos::types::machine::{SnapshotError, SnapshotStream};
+use paxos::{StateDir, StateMachine};
 use tempfile::TempDir;
 use topics::kafka::ErrorCode;
 use topics::partition::{Append, Codec, Command, Disk, Expiry, Log, Partition, Reply, Rolling};
@@ -82,7 +83,10 @@ impl Fixture {
         let command = Codec.decode(Encoded::new(&Codec.encode(&command).unwrap())).unwrap();
         let slot = self.partition.applied().next();
         let clock = LogClock::from_millis(self.clock);
-        self.partition.apply(paxos::Batch { slot, clock, commands: vec![command] }).await.remove(0)
+        self.partition
+            .apply(paxos::types::machine::Batch { slot, clock, commands: vec![command] })
+            .await
+            .remove(0)
     }
 
     fn command(&self, batches: impl IntoIterator<Item = Bytes>) -> Append {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 
-use paxos::{CommandCodec, Encoded, Slot, StateMachine};
+use paxos::StateMachine;
+use paxos::types::cluster::Slot;
+use paxos::types::codec::{CommandCodec, Encoded};
 use topics::partition::{Codec, Command, Expiry};
 
 use super::{Fixture, collect, expected, numbered};

@@ -4,7 +4,9 @@ use std::fs;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use paxos::{RepairStep, Slot, SnapshotError, StateFiles, StateMachine};
+use paxos::StateMachine;
+use paxos::types::cluster::Slot;
+use paxos::types::machine::{RepairStep, SnapshotError, StateFiles};
 use topics::partition::Command;
 
 use super::{Fixture, collect, expected, numbered};

@@ -3,7 +3,8 @@
 use std::fs;
 
 use bytes::Bytes;
-use paxos::{Slot, StateMachine};
+use paxos::StateMachine;
+use paxos::types::cluster::Slot;
 use testkit::Rng;
 use topics::partition::{BATCH_BYTES_MAX, Command};
 use topics::records::{self, HEADER_BYTES};

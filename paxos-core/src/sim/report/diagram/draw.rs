@@ -6,6 +6,7 @@ use super::legend;
 use super::lines::{Lines, Span, State, Writing};
 use super::rows::{Placed, Rows, TOP};
 use crate::ballot::Ballot;
+use crate::durable::Write;
 use crate::ids::{ReplicaId, Time};
 use crate::message::Body;
 use crate::output::Role;
@@ -14,8 +15,10 @@ use crate::trace::{Delivery, Event};
 /// Horizontal position of the first replica's line, and the distance between lines.
 const LEFT: i64 = 120;
 const COLUMN: i64 = 236;
-/// Maximum label length in characters.
-const LABEL_MAX: usize = 40;
+/// Maximum label length in characters. Each label has its own row, so it may cross other lines.
+const LABEL_MAX: usize = 80;
+/// The width to allow for each character of a label.
+const CHARACTER: i64 = 6;
 
 /// Escapes text for SVG.
 pub(super) fn escape(text: &str) -> String {
@@ -59,6 +62,23 @@ fn short(text: &str) -> String {
         return text.to_owned();
     }
     text.chars().take(LABEL_MAX - 1).chain(['\u{2026}']).collect()
+}
+
+/// Lists a batch's writes. Equal votes in consecutive slots, such as no-ops, become one range.
+fn describe_writes(writes: &[Write]) -> String {
+    let runs = writes.chunk_by(|first, second| match first {
+        Write::Accepted { slot, ballot, value } => {
+            *second == Write::Accepted { slot: slot.next(), ballot: *ballot, value: value.clone() }
+        }
+        _ => false,
+    });
+    let texts = runs.map(|run| match run {
+        [Write::Accepted { slot, ballot, value }, .., Write::Accepted { slot: last, .. }] => {
+            format!("accepted {}..{} = {value} at {ballot}", slot.number(), last.number())
+        }
+        _ => run[0].to_string(),
+    });
+    texts.collect::<Vec<_>>().join(", ")
 }
 
 /// The SVG document being built.
@@ -287,8 +307,7 @@ impl<'a> Canvas<'a> {
             Event::Paused { .. } => dot("pausing", 6) + &label(x, y, "pausing", "paused"),
             Event::Halted { .. } => cross(x, y, 9, "crash") + &words("crash"),
             Event::Persist { writes, .. } => {
-                let facts: Vec<String> = writes.iter().map(ToString::to_string).collect();
-                square(x - 14, y, "persist") + &label(x, y, "persist", &facts.join(", "))
+                square(x - 14, y, "persist") + &label(x, y, "persist", &describe_writes(writes))
             }
             Event::ReadsReady { .. }
             | Event::ReadsLost { .. }
@@ -451,29 +470,47 @@ fn unarrived(x: i64, y: i64, goal: i64, delivery: Delivery, colour: &str) -> Str
     way + &mark
 }
 
+fn text_width(words: &str) -> i64 {
+    words.chars().count() as i64 * CHARACTER
+}
+
+/// Returns whether a label right of the line at `x` fits, however few replicas follow.
+fn fits_right(x: i64, words: &str) -> bool {
+    text_width(words) <= (legend::WIDTH - x - 13).max(COLUMN)
+}
+
+/// Returns the attributes that put a label right of its line, or else left of it.
+fn position(x: i64, y: i64, words: &str) -> String {
+    if fits_right(x, words) {
+        format!("x=\"{}\" y=\"{}\"", x + 13, y + 4)
+    } else {
+        format!("x=\"{}\" y=\"{}\" text-anchor=\"end\"", x - 22, y + 4)
+    }
+}
+
 fn label(x: i64, y: i64, class: &str, words: &str) -> String {
-    let words = escape(&short(words));
-    format!("<text class=\"label {class}\" x=\"{}\" y=\"{}\">{words}</text>", x + 13, y + 4)
+    let words = short(words);
+    format!("<text class=\"label {class}\" {}>{}</text>", position(x, y, &words), escape(&words))
 }
 
 fn coloured(x: i64, y: i64, colour: &str, words: &str) -> String {
-    let words = escape(&short(words));
+    let words = short(words);
     format!(
         "<circle fill=\"{colour}\" cx=\"{x}\" cy=\"{y}\" r=\"3\"/><text class=\"label\" \
-         fill=\"{colour}\" x=\"{}\" y=\"{}\">{words}</text>",
-        x + 13,
-        y + 4
+         fill=\"{colour}\" {}>{}</text>",
+        position(x, y, &words),
+        escape(&words)
     )
 }
 
 fn pill(x: i64, y: i64, colour: &str, words: &str) -> String {
-    let width = words.chars().count() as i64 * 6 + 14;
+    let width = text_width(words) + 14;
+    let left = if fits_right(x, words) { x + 11 } else { x - 22 - width };
     format!(
-        "<rect fill=\"{colour}\" x=\"{}\" y=\"{}\" width=\"{width}\" height=\"15\" rx=\"7\"/>\
+        "<rect fill=\"{colour}\" x=\"{left}\" y=\"{}\" width=\"{width}\" height=\"15\" rx=\"7\"/>\
          <text class=\"pill\" x=\"{}\" y=\"{}\">{}</text>",
-        x + 11,
         y - 7,
-        x + 18,
+        left + 7,
         y + 4,
         escape(words)
     )

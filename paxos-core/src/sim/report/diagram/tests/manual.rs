@@ -12,8 +12,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::is_quiet;
-use crate::sim::report::trace::Trace;
+use crate::sim::report::trace::{Record, Trace};
 use crate::sim::{Diagram, Limits, run_seed};
+use crate::trace::Event;
 
 /// The part of a run that one diagram shows.
 struct Scene {
@@ -66,6 +67,23 @@ fn docs() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
+/// Moves each change of role or prefix before the outputs that it causes. The simulator records
+/// such a change only at the end of the replica's step.
+fn put_causes_first(records: &mut [&Record]) {
+    let is_change = |event: &Event| matches!(event, Event::Role { .. } | Event::Committed { .. });
+    let is_output = |event: &Event| {
+        matches!(event, Event::Sent { .. } | Event::Persist { .. } | Event::Apply { .. })
+    };
+
+    let steps = records.chunk_by_mut(|first, second| {
+        (first.at, first.replica) == (second.at, second.replica)
+            && (is_output(&second.event) || is_change(&second.event))
+    });
+    for step in steps {
+        step.sort_by_key(|record| is_output(&record.event));
+    }
+}
+
 /// Draws a scene without heartbeats, timers and the simulator's notes.
 fn draw(scene: &Scene) -> String {
     let limits = Limits {
@@ -78,13 +96,20 @@ fn draw(scene: &Scene) -> String {
     let run = run_seed(scene.seed, &limits).trace;
 
     // The events before the scene are kept, because they determine who leads when it starts.
-    let mut trace = Trace::new(Some(usize::MAX));
+    let mut records = Vec::new();
     let mut shown = 0;
     for (line, record) in (1..=*scene.lines.end()).zip(run.records()) {
         if record.replica.is_some() && !is_quiet(record) {
-            trace.push(record.at, record.replica, &record.event);
+            records.push(record);
             shown += usize::from(scene.lines.contains(&line));
         }
+    }
+
+    let before = records.len() - shown;
+    put_causes_first(&mut records[before..]);
+    let mut trace = Trace::new(Some(usize::MAX));
+    for record in records {
+        trace.push(record.at, record.replica, &record.event);
     }
 
     let title = format!("{} (seed {})", scene.title, scene.seed);
@@ -99,6 +124,7 @@ fn diagrams_are_current() {
         for event in scene.events {
             assert!(svg.contains(event), "{file} lacks `{event}`: find the scene again");
         }
+        assert!(!svg.contains('\u{2026}'), "{file} has a truncated label");
 
         let path = docs().join("how-it-works").join(file);
         if testkit::should_regenerate("DIAGRAMS") {

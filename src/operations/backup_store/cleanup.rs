@@ -34,7 +34,10 @@ pub(crate) struct Leftover {
 }
 
 impl Leftover {
-    /// Returns the part without which its backup cannot be completed, and so can do no harm.
+    /// Returns only the partial uploads and the temporary files, whose names end in `~`.
+    ///
+    /// Deleting them is safe even if their writer still runs: it cannot finish those files, so its
+    /// backup fails before it has a manifest.
     pub(crate) fn unfinished_part(mut self) -> Self {
         self.files.retain(|file| file.key.ends_with('~'));
         self

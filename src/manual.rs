@@ -5,9 +5,6 @@
 #[doc = include_str!("../docs/adapters.md")]
 mod adapters {}
 
-#[doc = include_str!("../docs/capacity.md")]
-mod capacity {}
-
 #[doc = include_str!("../docs/groups.md")]
 mod groups {}
 

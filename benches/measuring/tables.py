@@ -13,7 +13,14 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/performance.md"
 
 # Measured only for a ratio. The page has these loads in other tables.
-REFERENCE_LOADS = {"Only writes", "Only reads", "`Node`, local clients", "`App`, local clients"}
+REFERENCE_LOADS = {
+    "Only writes",
+    "Only reads",
+    "`Node`, local clients",
+    "`App`, local clients",
+    "Closed loop, 1,024 clients",
+}
+REFERENCE_COLUMNS = {"layers": ["Per second"]}
 SUMMED = ("Elections", "Failed")
 
 
@@ -47,9 +54,19 @@ def markdown(table: Table) -> str:
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
+def without_hidden_columns(section: str, table: Table) -> Table:
+    zero = [name for name in SUMMED if all(row.get(name) == 0 for row in table.values())]
+    hidden = zero + REFERENCE_COLUMNS.get(section, [])
+    return {
+        load: {name: value for name, value in row.items() if name not in hidden}
+        for load, row in table.items()
+    }
+
+
 def write_table(section: str, table: Table) -> None:
     shown = {load: row for load, row in table.items() if load not in REFERENCE_LOADS}
-    text = markdown(shown).replace("| Ratio |", "| Median ratio |")
+    text = markdown(without_hidden_columns(section, shown))
+    text = text.replace("| Ratio |", "| Median ratio |")
 
     marker = f"<!-- benches/measure {section} -->\n"
     page, count = re.subn(

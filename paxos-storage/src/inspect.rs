@@ -104,6 +104,12 @@ impl Inspection {
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StorageError> {
         Self::open_on(ReadOnlyFs, dir)
     }
+
+    /// Closes every file but the lock, until the next read.
+    pub fn close_files(&mut self) {
+        self.open = None;
+        self.repaired = None;
+    }
 }
 
 impl<F: FileSystem> Inspection<F> {

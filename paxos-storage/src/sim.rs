@@ -21,6 +21,7 @@ mod names;
 mod posix;
 mod process;
 mod transfer;
+mod windows;
 
 use std::io;
 use std::path::{Path, PathBuf};

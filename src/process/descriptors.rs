@@ -16,6 +16,14 @@ const RESERVE_MAX: usize = 256;
 const RESERVE_MIN: usize = 64;
 /// Clients that a replica accepts however low the limit is.
 const CLIENTS_MIN: usize = 4;
+/// The soft limit that macOS is documented to accept.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
+/// Returns the limit on open descriptors, if the system has one.
+pub(super) fn soft_limit() -> Option<u64> {
+    // This raises nothing. A system without a limit returns the argument.
+    rlimit::increase_nofile_limit(0).ok().filter(|limit| *limit > 0)
+}
 
 /// Returns the number of open descriptors, if the system reports it.
 pub(super) fn open_count() -> Option<usize> {
@@ -46,7 +54,8 @@ impl Allowance {
         files_max: usize,
     ) -> Result<Self, ProcessError> {
         let limit = rlimit::increase_nofile_limit(u64::MAX)
-            .or_else(|_| rlimit::Resource::NOFILE.get_soft())
+            .or_else(|_| rlimit::increase_nofile_limit(MACOS_OPEN_MAX))
+            .or_else(|error| soft_limit().ok_or(error))
             .map_err(ProcessError::system("read the limit on open files"))?;
         // Includes whatever the parent process left open.
         let open = open_count().unwrap_or(0);

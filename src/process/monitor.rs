@@ -99,7 +99,7 @@ fn process_metrics() -> Page {
     if let Some(count) = descriptors::open_count() {
         page.gauge("process_open_fds", "Open file descriptors.", count);
     }
-    if let Ok(limit) = rlimit::Resource::NOFILE.get_soft() {
+    if let Some(limit) = descriptors::soft_limit() {
         page.gauge("process_max_fds", "The limit on open file descriptors.", limit);
     }
     page

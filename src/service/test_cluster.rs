@@ -366,8 +366,9 @@ impl Drop for TestCluster {
         self.nodes().clear();
         // Nodes stop in the background. After the rename they cannot create further files.
         let deleted = self.root.with_extension("deleted");
-        let _ = fs::rename(&self.root, &deleted);
-        let _ = fs::remove_dir_all(deleted);
+        // Windows refuses it while they have files open.
+        let is_renamed = fs::rename(&self.root, &deleted).is_ok();
+        let _ = fs::remove_dir_all(if is_renamed { &deleted } else { &self.root });
     }
 }
 

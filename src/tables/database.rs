@@ -221,10 +221,27 @@ impl Database {
 
     /// Makes a new database durable, and lets it replace the directory's atomically.
     pub(super) fn install(&mut self, slot: Slot, summary: &Summary) -> io::Result<()> {
+        self.install_over(None, slot, summary)
+    }
+
+    /// Like [`Database::install`]. Closes `old` if the file system cannot replace an open file.
+    pub(super) fn install_over(
+        &mut self,
+        old: Option<&PageFile>,
+        slot: Slot,
+        summary: &Summary,
+    ) -> io::Result<()> {
         self.write(&[], slot, summary, Durability::Immediate)?;
 
         let path = self.unfinished.take().expect("a database is installed once");
-        fs::rename(&path, path.with_file_name(TABLES))?;
+        let rename = || fs::rename(&path, path.with_file_name(TABLES));
+        match (rename(), old) {
+            (Err(error), Some(old)) if error.kind() == ErrorKind::PermissionDenied => {
+                old.close();
+                rename()?;
+            }
+            (renamed, _) => renamed?,
+        }
         fs::sync_dir(path.parent().expect("the file is in a directory"))
     }
 

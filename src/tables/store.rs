@@ -269,8 +269,9 @@ impl Store {
         let duplicates = Duplicates::find(&self.dir, &self.schema, &copy)?;
 
         let mut known = self.exclude_batches();
+        let old = self.state().reader.as_ref().map(|reader| Arc::clone(&reader.file));
         self.buffer.replace(|| {
-            database.install(slot, &copy.summary)?;
+            database.install_over(old.as_deref(), slot, &copy.summary)?;
             self.dir.require(&self.dir.join(TABLES));
             State::of(&database).map(|state| (database, state))
         })?;

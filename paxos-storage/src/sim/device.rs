@@ -20,9 +20,11 @@ use std::time::Duration;
 use super::inode::{Attributes, Inode, SectorId};
 use super::names::{NameChange, Names, Survival};
 use super::process::LockOwner;
+use super::windows::Violation;
 use super::{Deletion, SECTOR_LEN, SimOp};
 
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub(super) struct Disk {
     /// Counts crashes. Handles from an earlier generation fail.
     pub(super) generation: u64,
@@ -33,6 +35,10 @@ pub(super) struct Disk {
     pub(super) locks: BTreeSet<OsString>,
     /// The locks of attached processes.
     pub(super) inode_locks: BTreeMap<usize, LockOwner>,
+    /// The inode of each file that an attached process has open.
+    pub(super) handles: BTreeMap<LockOwner, usize>,
+    pub(super) has_windows_rules: bool,
+    pub(super) violations: Vec<Violation>,
     /// The attached processes that are alive, with the number of changes that each may still make.
     pub(super) processes: BTreeMap<u64, u64>,
     pub(super) deletion_filter: Option<fn(&Path) -> bool>,
@@ -375,6 +381,7 @@ impl Disk {
         self.generation += 1;
         self.locks.clear();
         self.inode_locks.clear();
+        self.handles.clear();
         self.processes.clear();
         self.power = None;
     }

@@ -123,7 +123,7 @@ impl Names {
     /// Returns the names in a directory, sorted.
     pub(super) fn list(&self, dir: &Path) -> Vec<OsString> {
         let paths = self.descendants(dir).into_iter().map(|(path, _)| path.into_os_string());
-        paths.filter(|path| !path.as_encoded_bytes().contains(&b'/')).collect()
+        paths.filter(|path| Path::new(path).iter().nth(1).is_none()).collect()
     }
 
     pub(super) fn pending(&self) -> &[Pending] {

@@ -94,6 +94,7 @@ impl Disk {
 
     pub(super) fn create_new(&mut self, path: &Path, inode: Inode) -> io::Result<usize> {
         self.check_vacant(path)?;
+        self.check_name(path, None)?;
         self.call(SimOp::Create, path)?;
         Ok(self.create(path, inode, Survival::Causal))
     }
@@ -151,6 +152,8 @@ impl Disk {
             Some(replaced) => refuse_if(self.inodes[replaced].is_dir, ErrorKind::IsADirectory)?,
             None => {}
         }
+        self.check_name(to, Some(from))?;
+        self.check_closed_below(from)?;
 
         self.call(SimOp::Rename, to)?;
         if replaced.is_some() && !is_dir {
@@ -163,6 +166,7 @@ impl Disk {
     pub(super) fn hard_link(&mut self, original: &Path, link: &Path) -> io::Result<()> {
         let inode = self.resolve(original)?;
         self.check_vacant(link)?;
+        self.check_name(link, None)?;
         refuse_if(self.inodes[inode].is_dir, ErrorKind::PermissionDenied)?;
 
         self.call(SimOp::Create, link)?;

@@ -27,8 +27,8 @@ pub struct ProcessFs {
     id: u64,
 }
 
-/// The open file that holds a lock.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// An open file, which can hold a lock.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct LockOwner {
     process: u64,
     handle: u64,
@@ -55,6 +55,7 @@ impl Disk {
         if changes == 0 {
             self.processes.remove(&process);
             self.inode_locks.retain(|_, owner| owner.process != process);
+            self.handles.retain(|owner, _| owner.process != process);
         } else if let Some(changes_left) = self.processes.get_mut(&process) {
             *changes_left = changes;
         }
@@ -136,7 +137,14 @@ impl paxos_env::fs::Disk for ProcessFs {
         let file = self.call_at(path, |disk, path| {
             let inode = disk.open(path, options, now)?;
             let owner = LockOwner { process: self.id, handle: disk.next_order() };
-            Ok(ProcessFile { process: self.clone(), path: path.to_owned(), inode, owner })
+            disk.handles.insert(owner, inode);
+            Ok(ProcessFile {
+                process: self.clone(),
+                path: path.to_owned(),
+                inode,
+                owner,
+                is_writable: options.write,
+            })
         })?;
         Ok(Box::new(file))
     }
@@ -200,6 +208,7 @@ struct ProcessFile {
     path: PathBuf,
     inode: usize,
     owner: LockOwner,
+    is_writable: bool,
 }
 
 impl Handle for ProcessFile {
@@ -212,6 +221,7 @@ impl Handle for ProcessFile {
             if disk.inodes[self.inode].is_dir {
                 return Err(ErrorKind::IsADirectory.into());
             }
+            disk.check_unlocked(self.inode, &self.path, self.owner)?;
             disk.read_at(self.inode, &self.path, buffer, offset as usize)
         })
     }
@@ -223,6 +233,7 @@ impl Handle for ProcessFile {
                 return Ok(0);
             }
 
+            disk.check_unlocked(self.inode, &self.path, self.owner)?;
             let count = disk.write_at(self.inode, &self.path, bytes, offset as usize)?;
             disk.set_attribute(self.inode, Attribute::Modified(now));
             Ok(count)
@@ -247,6 +258,7 @@ impl Handle for ProcessFile {
             if disk.inodes[self.inode].is_dir {
                 disk.sync_dir(Some(self.inode), &self.path)
             } else {
+                disk.check_syncable(&self.path, self.is_writable)?;
                 disk.sync_file(self.inode, &self.path)
             }
         })
@@ -261,6 +273,8 @@ impl Handle for ProcessFile {
 
 impl Drop for ProcessFile {
     fn drop(&mut self) {
-        self.process.fs.disk().inode_locks.retain(|_, owner| *owner != self.owner);
+        let mut disk = self.process.fs.disk();
+        disk.handles.remove(&self.owner);
+        disk.inode_locks.retain(|_, owner| *owner != self.owner);
     }
 }

@@ -70,7 +70,7 @@ pub(crate) struct Checksums(pub(crate) BTreeMap<String, Prefix>);
 
 /// Returns whether a name fits on a line, and cannot lead out of its directory.
 pub(crate) fn is_plain(name: &str) -> bool {
-    !["", ".", ".."].contains(&name) && !name.contains(['/', '\n'])
+    Path::new(name).file_name().is_some_and(|last| last == name) && !name.contains('\n')
 }
 
 impl Checksums {

@@ -16,6 +16,7 @@
 //! - Rerunning an interrupted recovery completes it.
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use paxos_core::ballot::Ballot;
@@ -126,9 +127,26 @@ impl Paths {
         Ok(fs::rename(&inside, &self.recovering).is_ok())
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), BackupError> {
+    /// Renames a log's directory durably, if possible while `lock` is held.
+    ///
+    /// Windows renames no directory with an open file in it, so the lock is released there. If
+    /// another process takes it in between, the same rule fails the rename.
+    fn rename(
+        &self,
+        from: &Path,
+        to: &Path,
+        lock: &mut Option<Inspection>,
+    ) -> Result<(), BackupError> {
+        let renamed = match fs::rename(from, to) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && lock.is_some() => {
+                *lock = None;
+                fs::rename(from, to)
+            }
+            renamed => renamed,
+        };
+
         let what = format!("cannot rename {} to", from.display());
-        fs::rename(from, to).map_err(failed(&what, to))?;
+        renamed.map_err(failed(&what, to))?;
         self.sync()
     }
 }
@@ -453,9 +471,12 @@ impl Survey {
 
         if is_beside {
             paths.sync()?;
-            paths.rename(&paths.dir, &kept)?;
-            paths.rename(&paths.recovering, &paths.dir)?;
+            let mut lock = Some(self.inspection);
+            paths.rename(&paths.dir, &kept, &mut lock)?;
+            paths.rename(&paths.recovering, &paths.dir, &mut None)?;
         } else {
+            // On Windows, an open segment would keep its directory from moving.
+            self.inspection.close_files();
             in_place::replace(&paths.dir, &kept)?;
         }
 
@@ -523,8 +544,7 @@ impl Recovery {
 
         let inspection = Inspection::open(&paths.recovering)?;
         let cluster = inspection.format().cluster;
-        paths.rename(&paths.recovering, &paths.dir)?;
-        drop(inspection);
+        paths.rename(&paths.recovering, &paths.dir, &mut Some(inspection))?;
         Ok(Some(Self { dir: paths.dir, kept: None, cluster, founded: None }))
     }
 

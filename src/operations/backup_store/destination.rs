@@ -46,7 +46,11 @@ impl Destination {
                 let backend = super::sim_bucket::connect(location, options).map_err(invalid)?;
                 return Ok(Self::new(url.trim_end_matches('/'), backend, options));
             }
-            Some(("file", path)) if path.starts_with('/') => path,
+            Some(("file", path)) if Path::new(path).is_absolute() => path,
+            // Only on Windows, where a drive may follow the slash.
+            Some(("file", path)) if path.starts_with('/') => {
+                if Path::new(&path[1..]).is_absolute() { &path[1..] } else { path }
+            }
             None if !url.is_empty() && !url.starts_with("s3:") && !url.starts_with("file:") => url,
             _ => {
                 return Err(invalid(

@@ -26,7 +26,7 @@ pub enum Check {
     Backups,
     /// The same seed gives the same trace.
     Repeatable,
-    /// No process panics or spins.
+    /// No process panics, spins, or uses a file in a way that Windows refuses.
     NoPanic,
     /// Slow nodes and links delay commits and failovers only if the nearest quorum needs them.
     Speed,

@@ -12,7 +12,7 @@ use super::operator::settle;
 use super::outcome::{Check, Outcome};
 use super::plan::{self, Action, Step};
 use super::site::Site;
-use super::world::{World, WorldOptions};
+use super::world::{World, WorldFailure, WorldOptions};
 use super::{Options, clients, monitor, steps, surroundings, uneven_links};
 use crate::sim::Rng;
 
@@ -52,6 +52,7 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
             log: options.log,
             keeps_events: options.keeps_events,
             tolerates_panics: false,
+            has_windows_rules: seed % 4 == 3,
         },
     );
     let site = Site::new(world.clone(), setup, Arc::clone(program));
@@ -66,9 +67,15 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
             () = clients::run_remote(&site, rng.fork()) => {}
         }
     });
-    site.check(
-        ended.map_err(|failure| Check::NoPanic.broken("a process panicked or spins", failure)),
-    );
+    site.check(ended.map_err(|failure| {
+        let class = match failure {
+            WorldFailure::FileRule { .. } => "a file operation would fail on Windows",
+            WorldFailure::Panic { .. } | WorldFailure::Livelock { .. } => {
+                "a process panicked or spins"
+            }
+        };
+        Check::NoPanic.broken(class, failure)
+    }));
     site.check(site.history.borrow().check_commands());
     monitor::check_copies(&site);
 

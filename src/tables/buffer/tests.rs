@@ -300,6 +300,25 @@ fn batch_with_more_rows_than_a_layer_waits_for_part_of_a_flush() {
 }
 
 #[test]
+fn copy_closes_the_old_file_only_if_it_cannot_replace_it() {
+    for is_refused in [false, true] {
+        let disk = new_disk();
+        let _mounted = disk.attach().mount();
+        let buffer = open(DIR, SMALL_CACHE);
+        let old = buffer.state();
+        let mut copy = Database::create(Path::new(DIR), SMALL_CACHE, Fingerprints::new()).unwrap();
+        if is_refused {
+            disk.fail(SimOp::Rename, 0, io::ErrorKind::PermissionDenied);
+        }
+
+        let file = old.reader.as_ref().map(|reader| &*reader.file);
+        copy.install_over(file, old.slot, &old.summary).unwrap();
+        assert_eq!(old.is_closed(), is_refused);
+        assert_eq!(disk.files().len(), 1);
+    }
+}
+
+#[test]
 fn rows_that_shrink_grow_or_keep_their_length_are_stored_whole() {
     let _mounted = new_disk().attach().mount();
     let mut history = History::new();

@@ -39,6 +39,7 @@ impl MemoryGuard {
         static SHARED: LazyLock<Arc<MemoryGuard>> =
             LazyLock::new(|| MemoryGuard::with_policy(Some(Policy::default())));
 
+        system::log_missing_files();
         match quota_bytes {
             0 if paxos_env::is_simulated() => Self::disabled(),
             0 => Arc::clone(&SHARED),

@@ -3,10 +3,17 @@
 //! Invariant: no figure includes the page cache, and a simulated process reads nothing.
 
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 
 /// The stacks and the allocator's spare pages, which only resource limits count.
 const UNTOUCHED_BYTES: u64 = 96 << 20;
+
+/// The files that a node's checks read, and what happens without each.
+const WITHOUT_FILE: [(&str, &str); 3] = [
+    ("proc/meminfo", "the memory guard is off unless `host.memory_quota_bytes` is set"),
+    ("proc/self/mountinfo", "a backup directory is not checked against /etc/fstab"),
+    ("proc/sys/kernel/random/boot_id", "each restart asks the peers whether the node already runs"),
+];
 
 /// The most memory that a process may use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -42,6 +49,27 @@ pub fn mapping_limit() -> Option<u64> {
 /// Returns the directory that holds `proc` and `sys`, unless the process is simulated.
 pub(super) fn root() -> Option<&'static Path> {
     (!paxos_env::is_simulated()).then(|| Path::new("/"))
+}
+
+/// Logs, once in a process, what a node does differently for lack of `/proc`.
+pub(super) fn log_missing_files() {
+    static LOGGED: Once = Once::new();
+
+    let Some(root) = root() else { return };
+    LOGGED.call_once(|| {
+        let effects = effects_of_missing_files(root);
+        if !effects.is_empty() {
+            tracing::info!("/proc is missing or incomplete: {}", effects.join("; "));
+        }
+    });
+}
+
+pub(super) fn effects_of_missing_files(root: &Path) -> Vec<&'static str> {
+    let is_missing = |file| !paxos_env::fs::is_present(root.join(file));
+    WITHOUT_FILE
+        .into_iter()
+        .filter_map(|(file, effect)| is_missing(file).then_some(effect))
+        .collect()
 }
 
 /// Reads the resident memory that no file backs.

@@ -31,6 +31,18 @@ fn check_limits(steps: &[(&str, &str, u64, u64)]) {
 }
 
 #[test]
+fn log_names_only_the_checks_whose_files_are_missing() {
+    let root = tempfile::tempdir().unwrap();
+    let effects = || system::effects_of_missing_files(root.path()).join("; ");
+    assert!(effects().contains("memory guard"));
+
+    fs::create_dir(root.path().join("proc")).unwrap();
+    fs::write(root.path().join("proc/meminfo"), "").unwrap();
+    assert!(!effects().contains("memory guard"));
+    assert!(effects().contains("backup directory") && effects().contains("restart"));
+}
+
+#[test]
 fn soft_resource_limits_count() {
     check_limits(&[
         ("proc/self/limits", "Max data size  unlimited  unlimited  bytes\n", 8192, 8192),

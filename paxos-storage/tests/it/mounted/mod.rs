@@ -3,6 +3,7 @@
 
 mod faults;
 mod random_calls;
+mod windows;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

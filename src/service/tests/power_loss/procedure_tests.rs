@@ -238,6 +238,34 @@ fn repeat_completes_a_recovery_inside_a_mount_point() {
 }
 
 #[test]
+fn restores_and_recoveries_obey_the_rules_of_windows() {
+    let old = on(&ONE_GROUP.fork(), || Wal::format_of(path(LOG))).unwrap().cluster;
+    let check = |disk: &SimFs, command: fn() -> Outcome<()>| {
+        disk.enforce_windows_rules();
+        on(disk, command).unwrap();
+        assert_eq!(disk.take_violation(), None);
+        assert!(matches!(on(disk, || read_start(old)).unwrap(), Start::NewCluster { .. }));
+    };
+
+    let two_groups = TWO_GROUPS.fork();
+    let world = World::new(2);
+    world.main_process().enter(|| {
+        check(&without_node(&ONE_GROUP), restore_export);
+        check(&without_node(&two_groups), restore_backup);
+        check(&two_groups, recover_groups);
+
+        let mount_point = ONE_GROUP.fork();
+        mount_point.fail(SimOp::Rename, 0, ErrorKind::CrossesDevices);
+        check(&mount_point, recover_log);
+
+        let interrupted = ONE_GROUP.fork();
+        check(&interrupted, recover_log);
+        on(&interrupted, || fs::rename(path(LOG), path(LOG).with_extension("recovering"))).unwrap();
+        check(&interrupted, recover_log);
+    });
+}
+
+#[test]
 fn repeat_completes_the_recovery_of_many_groups() {
     let disk = check_interruptions(&TWO_GROUPS, recover_groups, "paxosctl recover");
     run_node(&disk, assert_has_both_groups);

@@ -13,6 +13,8 @@ pub(crate) enum WorldFailure {
     Panic { process: String, location: String, message: String },
     #[error("{process} is in a livelock: its tasks keep running, and never wait")]
     Livelock { process: String },
+    #[error("in {process}, {violation}")]
+    FileRule { process: String, violation: String },
 }
 
 /// Reports each panic in a simulated process to its world, and then to the previous panic hook.

@@ -61,6 +61,8 @@ pub(crate) struct WorldOptions {
     pub(crate) keeps_events: bool,
     /// Lets the world go on after a panic in a process.
     pub(crate) tolerates_panics: bool,
+    /// Stops the world at a file operation that Windows would refuse.
+    pub(crate) has_windows_rules: bool,
 }
 
 /// A handle of a world. Dropping the first handle kills all processes.
@@ -132,6 +134,9 @@ impl World {
     /// Adds a machine with an empty disk, a new address, and a DNS record for `name`.
     pub(crate) fn add_machine(&self, name: impl Into<String>) -> Machine {
         let machine = Machine::new(self.clone(), name.into());
+        if self.shared.options.has_windows_rules {
+            machine.disk().enforce_windows_rules();
+        }
         self.set_name(machine.name(), &[machine.address()]);
         machine
     }

@@ -228,6 +228,12 @@ impl Process {
         state.uptime.fetch_add(moved, Relaxed);
         state.due.store(self.due().saturating_add(moved), Relaxed);
 
+        if world.shared.options.has_windows_rules
+            && let Some(violation) = state.machine.disk().take_violation()
+        {
+            world.fail(WorldFailure::FileRule { process: self.to_string(), violation });
+        }
+
         state.machine.finish_power_cut();
         if state.has_ended.load(Relaxed) {
             self.with_environment(|| state.executor.shut_down());

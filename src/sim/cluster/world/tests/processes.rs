@@ -7,7 +7,7 @@ use paxos_env::{fs, time};
 use tokio::time::sleep;
 
 use super::SECOND;
-use crate::sim::cluster::world::{FrozenClock, World, WorldFailure};
+use crate::sim::cluster::world::{FrozenClock, World, WorldFailure, WorldOptions};
 
 #[test]
 fn timers_of_all_processes_fire_on_time_and_in_order() {
@@ -83,6 +83,20 @@ fn panic_in_a_detached_task_stops_the_world() {
 
     let failure = world.run_for(SECOND).unwrap_err().to_string();
     assert!(failure.starts_with("a/node panicked") && failure.ends_with("planted"), "{failure}");
+}
+
+#[test]
+fn ignored_refusal_by_a_rule_of_windows_stops_the_world() {
+    for has_windows_rules in [false, true] {
+        let options = WorldOptions { has_windows_rules, ..WorldOptions::default() };
+        let world = World::with_options(1, options);
+        let _task = world.add_machine("a").start("node").spawn(async {
+            let _ = fs::write("/12:00", "noon");
+        });
+
+        let ended = world.run_for(SECOND);
+        assert_eq!(matches!(ended, Err(WorldFailure::FileRule { .. })), has_windows_rules);
+    }
 }
 
 #[test]

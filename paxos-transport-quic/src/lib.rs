@@ -70,6 +70,7 @@ mod options;
 mod peer;
 mod pem_text;
 mod pin;
+mod plain_udp;
 mod port;
 mod port_links;
 mod priority;

@@ -3,6 +3,8 @@
 //! Quinn treats such an error as packet loss, so a missing route or a local firewall rule looks
 //! like a peer that does not answer. [`SendErrors`] is quinn's tokio runtime with sockets that also
 //! log the error and pass it to the dialer.
+//!
+//! Where the system refuses quinn's socket options, the sockets use [`plain_udp`] instead.
 
 use core::fmt;
 use core::pin::Pin;
@@ -17,12 +19,13 @@ use paxos_core::pacing::Throttle;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
-use crate::priority::prioritized;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
 
 use crate::bind::unmapped;
+use crate::plain_udp;
+use crate::priority::prioritized;
 
 /// Every path carries this much (RFC 9000 §14). Larger datagrams may be MTU probes, which are
 /// expected to fail.
@@ -42,6 +45,26 @@ impl SendErrors {
 
     pub(crate) fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::new(self.clone())
+    }
+
+    /// Wraps `socket`. `state` is the outcome of setting quinn's options on it.
+    pub(crate) fn wrap(
+        &self,
+        socket: std::net::UdpSocket,
+        state: io::Result<UdpSocketState>,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        // Systems differ in the error for a missing option. A broken socket also fails below.
+        if let Err(refusal) = &state {
+            plain_udp::prepare(&socket, refusal)?;
+        }
+
+        Ok(Arc::new(Socket {
+            state: state.ok(),
+            local: socket.local_addr()?,
+            io: UdpSocket::from_std(socket)?,
+            errors: self.clone(),
+            warnings: Mutex::default(),
+        }))
     }
 
     /// Resolves to the first error after this call in sending to `remote`.
@@ -70,13 +93,8 @@ impl Runtime for SendErrors {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Socket {
-            state: UdpSocketState::new((&socket).into())?,
-            local: socket.local_addr()?,
-            io: UdpSocket::from_std(socket)?,
-            errors: self.clone(),
-            warnings: Mutex::default(),
-        }))
+        let state = UdpSocketState::new((&socket).into());
+        self.wrap(socket, state)
     }
 
     fn now(&self) -> Instant {
@@ -87,7 +105,8 @@ impl Runtime for SendErrors {
 #[derive(Debug)]
 struct Socket {
     io: UdpSocket,
-    state: UdpSocketState,
+    /// `None` for a plain socket.
+    state: Option<UdpSocketState>,
     local: SocketAddr,
     errors: SendErrors,
     warnings: Mutex<Throttle<Instant>>,
@@ -113,8 +132,13 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let send = || self.state.try_send((&self.io).into(), transmit);
-        match self.io.try_io(Interest::WRITABLE, send) {
+        let sent = match &self.state {
+            Some(state) => {
+                self.io.try_io(Interest::WRITABLE, || state.try_send((&self.io).into(), transmit))
+            }
+            None => plain_udp::send(&self.io, transmit),
+        };
+        match sent {
             // Quinn would end the connection on any error but this one.
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                 if transmit.segment_size.unwrap_or(transmit.contents.len()) <= DATAGRAM_BYTES_MIN {
@@ -134,9 +158,16 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.io.poll_recv_ready(cx))?;
-            let receive = || self.state.recv((&self.io).into(), buffers, meta);
-            // As in quinn, an error belongs to one datagram and does not end the endpoint.
-            if let Ok(count) = self.io.try_io(Interest::READABLE, receive) {
+            let received = match &self.state {
+                Some(state) => {
+                    let receive = || state.recv((&self.io).into(), buffers, meta);
+                    self.io.try_io(Interest::READABLE, receive)
+                }
+                None => plain_udp::receive(&self.io, &mut buffers[0], &mut meta[0]).map(|()| 1),
+            };
+            // As in quinn, an error belongs to one datagram and does not end the endpoint. Windows
+            // reports one for a datagram that is too large, and for one sent to a closed port.
+            if let Ok(count) = received {
                 return Poll::Ready(Ok(count));
             }
         }
@@ -147,15 +178,15 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        self.state.as_ref().map_or(1, UdpSocketState::max_gso_segments)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        self.state.as_ref().map_or(1, UdpSocketState::gro_segments)
     }
 
     fn may_fragment(&self) -> bool {
-        self.state.may_fragment()
+        self.state.as_ref().is_none_or(UdpSocketState::may_fragment)
     }
 }
 

@@ -28,10 +28,9 @@ FROM ${RUST_IMAGE} AS build
 ARG CARGO_TARGETS="-p kv-server -p shard-store -p topics -p consistent-core -p multi-paxos --bins"
 WORKDIR /src
 COPY . .
-# In release 0.1.3, kv is an example, one directory deeper.
 RUN cargo build --locked --release ${CARGO_TARGETS} \
     && for name in kv shard-store topics consistent-core paxosctl; do \
-        install -D "$(find target/release -maxdepth 2 -type f -name "$name")" "/programs/$name" || exit; \
+        install -D "target/release/$name" "/programs/$name" || exit; \
     done \
     && rm -r target
 

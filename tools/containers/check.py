@@ -22,8 +22,7 @@ SERVERS = {
     "topics": ["kcat"],
     "consistent-core": [],
 }
-RELEASE = "fd3efc71"
-RELEASE_TARGETS = "--workspace --bins --example kv"
+RELEASE = "3e67d573"
 
 
 def parse_options() -> argparse.Namespace:
@@ -61,7 +60,6 @@ def provide_image(tag: str, source: str | None, build_args: list[str], scratch: 
         archive = str(scratch / "release.tar")
         run("git", "-C", str(ROOT), "archive", "--prefix=release/", "--output", archive, RELEASE)
         run("tar", "-xf", archive, "-C", str(scratch))
-        options.append(f"--build-arg=CARGO_TARGETS={RELEASE_TARGETS}")
 
     image = f"localhost/paxos-check:{tag}"
     step(f"build {image}")

@@ -99,7 +99,7 @@ pub use crate::types::machine::StateMachine;
 pub use crate::types::request::Consistency;
 
 // The released paths of the modules.
-#[cfg(all(unix, feature = "ctl"))]
+#[cfg(feature = "ctl")]
 #[doc(hidden)]
 pub use crate::operations::admin;
 #[doc(hidden)]

@@ -2,6 +2,8 @@
 
 pub mod fs;
 pub mod names;
+#[doc(hidden)]
+pub mod platform;
 pub mod random;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -131,6 +131,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn access_decides_the_mode() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("file");

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use paxos_core::pacing::Throttle;
 use paxos_env::fs::File;
+use paxos_env::platform::fs::NULL_DEVICE;
 
 use crate::fs::{FileSystem, LogFile, is_out_of_descriptors};
 
@@ -50,7 +51,7 @@ impl Reserve {
         let mut files = lock(&self.0);
         while files.len() < RESERVED {
             // Opened, not duplicated: closing a duplicate does not relieve `ENFILE`.
-            let Ok(file) = File::open("/dev/null").or_else(|_| File::open("/")) else { return };
+            let Ok(file) = File::open(NULL_DEVICE).or_else(|_| File::open("/")) else { return };
             files.push(file);
         }
     }

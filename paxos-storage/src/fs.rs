@@ -14,17 +14,17 @@ mod open;
 use std::fmt;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use paxos_env::fs::{self, OpenOptions, Permissions, TryLockError};
-use rustix::io::Errno;
+use paxos_env::platform::fs::FileExt;
 
 use crate::layout::META;
 use crate::private;
 
 pub(crate) use open::{FileOf, OpenExt};
+pub(crate) use paxos_env::platform::errors::is_out_of_descriptors;
 
 /// A directory tree with explicit durability. Cheap to clone.
 pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
@@ -242,11 +242,6 @@ pub(crate) fn sync(file: &mut impl LogFile) -> io::Result<()> {
 /// Returns whether the disk is full or the quota is exhausted.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Returns whether the process (`EMFILE`) or the system (`ENFILE`) has no file descriptor left.
-pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Keeps a failed write or fsync from being retried, whichever error number a file system gave it.

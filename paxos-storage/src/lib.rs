@@ -34,12 +34,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
 
-#[cfg(not(unix))]
-compile_error!(
-    "paxos-storage (the feature `wal` of multi-paxos) needs a Unix file system, and only Linux is \
-     supported: build for Linux, or turn off default features and provide your own `Storage`"
-);
-
 pub mod atomic;
 #[cfg(feature = "ctl")]
 mod damage;

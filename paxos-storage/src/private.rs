@@ -6,12 +6,14 @@
 //! because a volume may belong to root and be shared through its group.
 //!
 //! Owners and modes are changed through open descriptors, never through a symbolic link.
+//!
+//! On Windows, an access control list takes the place of the mode, and owners are not changed.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use paxos_env::fs::{self, DirBuilder, File, OpenOptions, Permissions, fchown};
-use rustix::fs::{AtFlags, Mode, OFlags, fstat, statat};
+use paxos_env::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use paxos_env::platform;
 
 use crate::layout::META;
 
@@ -56,24 +58,9 @@ pub fn inherit_owner(path: &Path) -> io::Result<()> {
     }
 
     // The paths above may have been swapped since, so decide again from descriptors.
-    let change = || {
-        let dir = File::open(parent)?.into_std()?;
-        let descriptor = rustix::fs::openat(&dir, name, NO_FOLLOW, Mode::empty())?;
-        let file = File::from(std::fs::File::from(descriptor));
-        let log = statat(&dir, META, AtFlags::SYMLINK_NOFOLLOW).ok();
-        let owner = log.filter(|log| log.st_uid != ROOT).map_or_else(|| fstat(&dir), Ok)?;
-        let entry = file.metadata()?;
-        if entry.uid() == ROOT && (entry.is_dir() || entry.nlink() == 1) {
-            fchown(&file, Some(owner.st_uid), Some(owner.st_gid))?;
-        }
-        Ok(())
-    };
-    ignore_refusal(change())
+    let dir = File::open(parent).and_then(File::into_std);
+    ignore_refusal(dir.and_then(|dir| platform::fs::inherit_owner(&dir, name, META)))
 }
-
-/// Flags that open an entry for inspection without following a link or blocking on a FIFO.
-const NO_FOLLOW: OFlags =
-    OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 /// Removes the group's and others' access to a file or directory, if the process may.
 pub(crate) fn restrict(path: &Path) -> io::Result<()> {

@@ -7,12 +7,12 @@
 mod support;
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Output;
 
 use paxos_core::durable::Write;
 use paxos_core::ids::Slot;
+use paxos_env::platform::fs::FileExt;
 use paxos_storage::Wal;
 use serde_json::Value;
 

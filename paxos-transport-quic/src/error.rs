@@ -116,8 +116,8 @@ pub enum IdentityError {
     },
     /// The file's group can write it, or other users can access it.
     #[error(
-        "key file {path} has mode {mode:04o}: other users can read or replace the key; set its \
-         mode to 0600, or to 0440 if its group must read it (in Kubernetes, `defaultMode`)"
+        "key file {path} has mode {mode:04o}: other users can read or replace the key; {advice}",
+        advice = paxos_env::platform::fs::HOW_TO_RESTRICT
     )]
     Exposed {
         /// The key file.

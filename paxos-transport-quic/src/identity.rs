@@ -304,23 +304,14 @@ fn io_error(what: &'static str, path: &Path, source: io::Error) -> IdentityError
 fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
-    #[cfg(unix)]
     options.mode(0o600);
     let mut file = options.open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
-#[cfg(unix)]
 fn refuse_exposed(path: &Path, metadata: &fs::Metadata) -> Result<(), IdentityError> {
     let mode = metadata.mode() & 0o7777;
     let forbidden = mode & 0o027;
     if forbidden == 0 { Ok(()) } else { Err(IdentityError::Exposed { path: path.into(), mode }) }
-}
-
-/// Without file modes, the operator must restrict access to the directory.
-#[cfg(not(unix))]
-#[expect(clippy::unnecessary_wraps, reason = "its counterpart on unix can fail")]
-fn refuse_exposed(_path: &Path, _metadata: &fs::Metadata) -> Result<(), IdentityError> {
-    Ok(())
 }

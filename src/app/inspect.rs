@@ -138,6 +138,8 @@ fn real_cpu_time() -> Duration {
 #[cfg(not(target_os = "linux"))]
 #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
 fn real_cpu_time() -> Duration {
+    use std::sync::LazyLock;
+
     static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     START.elapsed()
 }

@@ -8,5 +8,7 @@ pub(crate) mod delay;
 pub(crate) mod home;
 pub(crate) mod links;
 pub(crate) mod migration_step;
+#[cfg(feature = "ctl")]
+pub(crate) mod platform;
 pub(crate) mod priority;
 pub(crate) mod problem;

@@ -1,6 +1,6 @@
 //! What operators use: a node's status and admin endpoint, backups, and the places that keep them.
 
-#[cfg(all(unix, feature = "ctl"))]
+#[cfg(feature = "ctl")]
 pub mod admin;
 pub mod backup;
 #[cfg(feature = "service")]

@@ -12,13 +12,13 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, mem, panic, thread};
 
+use paxos_env::platform::stdio::duplicate;
 use tracing::Level;
 
 use crate::process::error::ProcessError;
@@ -51,12 +51,12 @@ pub fn start(format: LogFormat) -> Result<(), ProcessError> {
     }
 
     FORMAT.get_or_init(|| format);
-    let spawn = |stream: BorrowedFd<'_>, notice| {
-        let queue = stream.try_clone_to_owned().and_then(|fd| Queue::spawn(File::from(fd), notice));
+    let spawn = |stream: io::Result<File>, notice| {
+        let queue = stream.and_then(|file| Queue::spawn(file, notice));
         queue.map_err(ProcessError::system("start the thread that writes the log"))
     };
-    let stdout = spawn(io::stdout().as_fd(), None)?;
-    let stderr = spawn(io::stderr().as_fd(), Some(dropped_notice))?;
+    let stdout = spawn(duplicate(&io::stdout()), None)?;
+    let stderr = spawn(duplicate(&io::stderr()), Some(dropped_notice))?;
     STDOUT.get_or_init(|| stdout);
 
     let stderr = STDERR.get_or_init(|| stderr);

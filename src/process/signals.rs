@@ -1,15 +1,17 @@
 //! The signals that a server receives.
 
+use std::io;
 use std::sync::Once;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
+use crate::base::platform::signals::{self, Signal};
 use crate::operations::admin::Probes;
 use crate::process::error::ProcessError;
 use crate::process::{console, systemd};
 
 /// The handlers of SIGINT and SIGTERM. The first signal asks for a graceful stop, and the second
 /// abandons it.
+///
+/// On Windows, Ctrl-C interrupts. Ctrl-Break, closing the console and a shutdown terminate.
 #[derive(Debug)]
 pub struct Signals {
     interrupt: Signal,
@@ -32,13 +34,14 @@ impl Signals {
     pub fn install() -> Result<Self, ProcessError> {
         static HANGUPS: Once = Once::new();
 
-        let listen = |kind| signal(kind).map_err(ProcessError::system("listen for signals"));
-        let hangup = listen(SignalKind::hangup())?;
+        let check =
+            |signal: io::Result<Signal>| signal.map_err(ProcessError::system("listen for signals"));
+        let hangup = check(signals::hangup())?;
         HANGUPS.call_once(|| drop(tokio::spawn(answer_hangups(hangup))));
 
         Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
+            interrupt: check(signals::interrupt())?,
+            terminate: check(signals::terminate())?,
         })
     }
 

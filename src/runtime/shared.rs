@@ -35,7 +35,7 @@ use crate::types::capacity::Shortage;
 use crate::types::error::{ClientError, ReconfigureError, Rejection, StopReason, TransferError};
 use crate::types::machine::StateMachine;
 use crate::types::machine::migrations::Migrations;
-#[cfg(all(unix, feature = "ctl"))]
+#[cfg(feature = "ctl")]
 use crate::types::metrics::sources::Sources;
 use crate::types::metrics::{Meters, Metrics};
 use crate::types::options::NodeOptions;
@@ -135,7 +135,7 @@ pub(crate) struct Shared {
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
     pub(crate) problems: Problems,
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     pub(crate) metric_sources: Sources,
     controls: Mutex<Vec<Control>>,
     pub(crate) events: watch::Sender<NodeEventState>,
@@ -210,7 +210,7 @@ impl Shared {
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
             problems: Problems::default(),
-            #[cfg(all(unix, feature = "ctl"))]
+            #[cfg(feature = "ctl")]
             metric_sources: Sources::default(),
             controls: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
@@ -560,7 +560,7 @@ impl Shared {
     }
 
     /// Returns the time at which the status was last known to be current.
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     pub(crate) fn published_at(&self) -> Time {
         self.published(|status| if status.is_quiescent { self.clock.now() } else { status.at })
     }

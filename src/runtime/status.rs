@@ -276,7 +276,7 @@ pub(crate) enum Pace {
 
 /// The delays that call for a longer election timeout than is configured.
 #[derive(Clone, Copy, Debug, Default)]
-#[cfg_attr(not(all(unix, feature = "ctl")), allow(dead_code, reason = "only `admin` reads it"))]
+#[cfg_attr(not(feature = "ctl"), allow(dead_code, reason = "only `admin` reads it"))]
 pub(crate) struct Slowness {
     /// The longest round trip, and its peer.
     pub(crate) round_trip: Option<(Duration, ReplicaId)>,
@@ -291,7 +291,7 @@ pub(crate) struct Slowness {
 
 /// The driver's measurements for health checks.
 #[derive(Debug, Default)]
-#[cfg_attr(not(all(unix, feature = "ctl")), allow(dead_code, reason = "only `admin` reads it"))]
+#[cfg_attr(not(feature = "ctl"), allow(dead_code, reason = "only `admin` reads it"))]
 pub(crate) struct Progress {
     /// The request timeout: a longer delay is a problem. `None` before the first measurement.
     pub(crate) limit: Option<Duration>,

@@ -166,7 +166,7 @@ impl Settings {
         if let Some(why) = literal::of_path(Path::new(url)) {
             return Err(format!("backup.url {why}"));
         }
-        if !url.contains("://") && !url.starts_with('/') {
+        if !url.contains("://") && !Path::new(url).has_root() {
             return Err("backup.url must be s3://BUCKET/PREFIX or file:///DIRECTORY".to_owned());
         }
 

@@ -53,7 +53,7 @@ pub(super) fn of_secret(text: &str) -> Option<&'static str> {
 
 pub(super) fn of_path(path: &Path) -> Option<&'static str> {
     let text = path.to_string_lossy();
-    if text.split('/').any(|part| part.starts_with(QUOTES)) {
+    if text.split(std::path::is_separator).any(|part| part.starts_with(QUOTES)) {
         Some("includes quotes, which become part of the path")
     } else if has_reference(&text)
         || text.split('$').skip(1).any(|rest| rest.starts_with(is_name_character))
@@ -90,7 +90,7 @@ fn has_reference(text: &str) -> bool {
     encloses("${", "}", |content| content.split([':', '?']).next().is_some_and(is_words))
         || encloses("$(", ")", is_words)
         || encloses("{{", "}}", |content| !content.is_empty())
-        || text.split('/').next().is_some_and(is_whole_part)
+        || text.split(std::path::is_separator).next().is_some_and(is_whole_part)
 }
 
 /// Base64 can start with a slash too, but it has capitals, and no dots, dashes or underscores.

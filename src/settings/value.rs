@@ -169,7 +169,11 @@ impl Value {
             Ok(true) => Ok(AdminSocket::InDir),
             Ok(false) => Ok(AdminSocket::Off),
             // A word such as "disabled" must not become the name of a socket.
-            Err(_) if self.text().is_some_and(|text| text.contains(['/', '.'])) => {
+            Err(_)
+                if self
+                    .text()
+                    .is_some_and(|text| text.contains(['/', std::path::MAIN_SEPARATOR, '.'])) =>
+            {
                 self.path(base).map(AdminSocket::At)
             }
             Err(_) => Err(self.expected("\"on\", \"off\" or a path such as \"./admin.sock\"")),

@@ -498,7 +498,11 @@ async fn replaces_only_a_stale_socket() {
     assert_eq!(fs::read_to_string(&path).unwrap(), "kept");
     let long = scratch.path().join("x".repeat(104));
     let refused = cluster.node(0).serve_admin(AdminOptions::socket(long)).await;
-    assert!(matches!(refused, Err(AdminError::PathTooLong { .. })), "{refused:?}");
+    if cfg!(target_os = "linux") {
+        assert!(matches!(refused, Err(AdminError::PathTooLong { .. })), "{refused:?}");
+    } else {
+        paxos_env::platform::socket::connect(refused.unwrap().path()).unwrap();
+    }
     let nowhere = scratch.path().join("absent/s");
     let refused = cluster.node(0).serve_admin(AdminOptions::socket(nowhere)).await;
     assert!(matches!(refused, Err(AdminError::Socket { .. })), "{refused:?}");

@@ -51,8 +51,7 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, node: usize, transport: &str) -> Result {
-        let process = Command::new(env::current_exe()?)
-            .env_clear()
+        let process = isolated(&mut Command::new(env::current_exe()?))
             .env(ROOT_VARIABLE, self.root.path())
             .env("PAXOS_DIR", self.directory(node))
             .env("PAXOS_LISTEN", &self.addresses[node - 1])
@@ -64,8 +63,6 @@ impl Cluster {
             .env("PAXOS_ADMIN", "off")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // Ctrl-C then reaches only the tour, which stops the nodes.
-            .process_group(0)
             .spawn()?;
         self.processes.insert(node, process);
         Ok(())
@@ -122,6 +119,22 @@ impl Cluster {
     fn process(&mut self, node: usize) -> &mut Child {
         self.processes.get_mut(&node).expect("the node is running")
     }
+}
+
+/// Gives a node none of the user's settings, and its own process group. Ctrl-C then reaches only the
+/// tour, which stops the nodes.
+#[cfg(unix)]
+fn isolated(command: &mut Command) -> &mut Command {
+    command.env_clear().process_group(0)
+}
+
+#[cfg(windows)]
+fn isolated(command: &mut Command) -> &mut Command {
+    const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
+
+    // Sockets need this variable.
+    let root = env::var_os("SystemRoot").map(|root| ("SystemRoot", root));
+    command.env_clear().envs(root).creation_flags(CREATE_NEW_PROCESS_GROUP)
 }
 
 pub(crate) fn is_node() -> bool {

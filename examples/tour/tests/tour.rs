@@ -16,7 +16,8 @@ impl Tour {
     fn start() -> Self {
         let temporary = TempDir::new().unwrap();
         let mut tour = command(env!("CARGO_BIN_EXE_tour"));
-        tour.env("TMPDIR", temporary.path()).env("PAXOS_CONFIG", "the user's own, to be ignored");
+        tour.env("TMPDIR", temporary.path()).env("TMP", temporary.path());
+        tour.env("PAXOS_CONFIG", "the user's own, to be ignored");
         Self { process: Process::spawn(&mut tour), temporary }
     }
 
@@ -55,6 +56,7 @@ fn tour_prints_each_step_and_cleans_up() {
 }
 
 #[test]
+#[cfg(unix)]
 fn interrupted_tour_cleans_up_before_it_exits() {
     let mut tour = Tour::start();
     tour.process.wait_for_output("Wrote");

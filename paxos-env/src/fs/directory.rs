@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{FileType, Metadata};
+use crate::platform::fs as system;
 
 /// Like [`std::fs::DirBuilder`].
 #[derive(Debug)]
 pub struct DirBuilder {
     recursive: bool,
-    #[cfg_attr(not(unix), allow(dead_code, reason = "only Unix has modes"))]
     mode: u32,
 }
 
@@ -32,7 +32,7 @@ impl DirBuilder {
         self
     }
 
-    /// Sets the mode of new directories. Only Unix uses it.
+    /// Sets the mode of new directories. On Windows, it only decides whether they are private.
     pub fn mode(&mut self, mode: u32) -> &mut Self {
         self.mode = mode;
         self
@@ -41,11 +41,7 @@ impl DirBuilder {
     /// Creates the directory.
     pub fn create(&self, path: impl AsRef<Path>) -> io::Result<()> {
         return_if_mounted!(disk => self.create_on(&*disk, path.as_ref()));
-
-        let mut builder = std::fs::DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, self.mode);
-        builder.recursive(self.recursive).create(path)
+        system::create_dir(path.as_ref(), self.mode, self.recursive)
     }
 
     #[cfg(feature = "sim")]
@@ -129,7 +125,7 @@ impl DirEntry {
     /// Returns the entry's metadata, without following a symbolic link.
     pub fn metadata(&self) -> io::Result<Metadata> {
         match &self.0 {
-            Entry::Real(entry) => entry.metadata().map(Metadata::from),
+            Entry::Real(entry) => system::entry_metadata(entry),
             #[cfg(feature = "sim")]
             Entry::Mounted(path) => super::metadata(path),
         }

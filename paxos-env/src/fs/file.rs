@@ -1,16 +1,13 @@
 //! Open files.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
-#[cfg(unix)]
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::SystemTime;
 
-#[cfg(unix)]
-use super::Permissions;
 #[cfg(feature = "sim")]
 use super::mounted::{Attribute, MountedFile};
-use super::{Metadata, TryLockError};
+use super::{Metadata, Permissions, TryLockError};
+use crate::platform::fs::{self as system, FileExt as _};
 
 /// Like [`std::fs::OpenOptions`]. The fields are public so that a simulated disk can read them.
 #[derive(Clone, Debug, Default)]
@@ -74,7 +71,7 @@ impl OpenOptions {
         self
     }
 
-    /// Sets the mode of a new file. Only Unix uses it.
+    /// Sets the mode of a new file. On Windows, it only decides whether the file is private.
     pub fn mode(&mut self, mode: u32) -> &mut Self {
         self.mode = Some(mode);
         self
@@ -85,17 +82,14 @@ impl OpenOptions {
         return_if_mounted!(disk => {
             MountedFile::open(&*disk, path.as_ref(), self).map(|file| File(Inner::Mounted(file)))
         });
-        self.to_std().open(path).map(File::from)
+        system::open(path.as_ref(), self).map(|file| File(Inner::Real(file)))
     }
 
-    fn to_std(&self) -> std::fs::OpenOptions {
+    /// Converts all but the mode.
+    pub(crate) fn to_std(&self) -> std::fs::OpenOptions {
         let mut options = std::fs::OpenOptions::new();
         options.read(self.read).write(self.write).append(self.append);
         options.truncate(self.truncate).create(self.create).create_new(self.create_new);
-        #[cfg(unix)]
-        if let Some(mode) = self.mode {
-            options.mode(mode);
-        }
         options
     }
 }
@@ -106,7 +100,7 @@ pub struct File(Inner);
 
 #[derive(Debug)]
 enum Inner {
-    Real(std::fs::File),
+    Real(system::File),
     #[cfg(feature = "sim")]
     Mounted(MountedFile),
 }
@@ -118,14 +112,9 @@ impl File {
     }
 
     /// Like [`File::open`], but does not follow a symbolic link or block on a FIFO.
-    #[cfg(unix)]
     pub fn open_no_follow(path: impl AsRef<Path>) -> io::Result<Self> {
-        use rustix::fs::{Mode, OFlags};
-
         return_if_mounted!(_ => Self::open(path));
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let descriptor = rustix::fs::open(path.as_ref(), flags, Mode::empty())?;
-        Ok(Self(Inner::Real(descriptor.into())))
+        system::open_no_follow(path.as_ref()).map(|file| Self(Inner::Real(file)))
     }
 
     /// Creates or empties a file, and opens it for writing.
@@ -146,7 +135,7 @@ impl File {
     /// Returns the operating system's file. Fails for a file on a simulated disk.
     pub fn into_std(self) -> io::Result<std::fs::File> {
         match self.0 {
-            Inner::Real(file) => Ok(file),
+            Inner::Real(file) => system::into_std(file),
             #[cfg(feature = "sim")]
             Inner::Mounted(_) => Err(io::Error::other("a simulated file has no descriptor")),
         }
@@ -155,7 +144,7 @@ impl File {
     /// Like [`io::copy`], which lets the kernel copy between real files.
     pub fn copy_to(&mut self, target: &mut Self) -> io::Result<u64> {
         match (&mut self.0, &mut target.0) {
-            (Inner::Real(source), Inner::Real(target)) => io::copy(source, target),
+            (Inner::Real(source), Inner::Real(target)) => io::copy(&mut &*source, &mut &*target),
             #[cfg(feature = "sim")]
             _ => io::copy(self, target),
         }
@@ -165,7 +154,7 @@ impl File {
     #[inline]
     pub fn metadata(&self) -> io::Result<Metadata> {
         match &self.0 {
-            Inner::Real(file) => file.metadata().map(Metadata::from),
+            Inner::Real(file) => system::file_metadata(file),
             #[cfg(feature = "sim")]
             Inner::Mounted(file) => file.handle.metadata(),
         }
@@ -212,11 +201,10 @@ impl File {
     }
 
     /// Like [`std::fs::File::set_permissions`].
-    #[cfg(unix)]
     #[inline]
     pub fn set_permissions(&self, permissions: Permissions) -> io::Result<()> {
         match &self.0 {
-            Inner::Real(file) => file.set_permissions(permissions.into()),
+            Inner::Real(file) => system::set_file_permissions(file, permissions),
             #[cfg(feature = "sim")]
             Inner::Mounted(file) => file.handle.set(Attribute::Mode(permissions.mode())),
         }
@@ -232,8 +220,7 @@ impl File {
         }
     }
 
-    /// Like [`std::os::unix::fs::FileExt::read_at`].
-    #[cfg(unix)]
+    /// Like `std::os::unix::fs::FileExt::read_at`.
     #[inline]
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         match &self.0 {
@@ -243,8 +230,7 @@ impl File {
         }
     }
 
-    /// Like [`std::os::unix::fs::FileExt::write_at`].
-    #[cfg(unix)]
+    /// Like `std::os::unix::fs::FileExt::write_at`.
     #[inline]
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         match &self.0 {
@@ -254,8 +240,7 @@ impl File {
         }
     }
 
-    /// Like [`std::os::unix::fs::FileExt::read_exact_at`].
-    #[cfg(unix)]
+    /// Like `std::os::unix::fs::FileExt::read_exact_at`.
     #[inline]
     pub fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         match &self.0 {
@@ -265,8 +250,7 @@ impl File {
         }
     }
 
-    /// Like [`std::os::unix::fs::FileExt::write_all_at`].
-    #[cfg(unix)]
+    /// Like `std::os::unix::fs::FileExt::write_all_at`.
     #[inline]
     pub fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         match &self.0 {
@@ -277,11 +261,10 @@ impl File {
     }
 }
 
-/// Like [`std::os::unix::fs::fchown`].
-#[cfg(unix)]
+/// Like `std::os::unix::fs::fchown`.
 pub fn fchown(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
     match &file.0 {
-        Inner::Real(file) => std::os::unix::fs::fchown(file, uid, gid),
+        Inner::Real(file) => system::fchown(file, uid, gid),
         #[cfg(feature = "sim")]
         Inner::Mounted(file) => file.handle.set(Attribute::Owner(uid, gid)),
     }
@@ -289,7 +272,7 @@ pub fn fchown(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()>
 
 impl From<std::fs::File> for File {
     fn from(file: std::fs::File) -> Self {
-        Self(Inner::Real(file))
+        Self(Inner::Real(system::from_std(file)))
     }
 }
 

@@ -1,8 +1,6 @@
 //! What a file system reports about an entry, and about itself.
 
 use std::io;
-#[cfg(unix)]
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::SystemTime;
 
 /// Like [`std::fs::Metadata`]. The fields are public so that a simulated disk can fill them.
@@ -95,24 +93,8 @@ impl Metadata {
 }
 
 impl From<std::fs::Metadata> for Metadata {
-    #[cfg(unix)]
     fn from(real: std::fs::Metadata) -> Self {
-        Self {
-            len: real.len(),
-            mode: real.mode(),
-            uid: real.uid(),
-            gid: real.gid(),
-            dev: real.dev(),
-            ino: real.ino(),
-            nlink: real.nlink(),
-            modified: real.modified().ok(),
-        }
-    }
-
-    #[cfg(not(unix))]
-    fn from(real: std::fs::Metadata) -> Self {
-        let mode = FileType::from(real.file_type()).mode();
-        Self { len: real.len(), mode, modified: real.modified().ok(), ..Self::default() }
+        crate::platform::fs::convert_metadata(&real)
     }
 }
 
@@ -177,13 +159,6 @@ impl Permissions {
     /// Returns the Unix mode bits.
     pub fn mode(&self) -> u32 {
         self.0
-    }
-}
-
-#[cfg(unix)]
-impl From<Permissions> for std::fs::Permissions {
-    fn from(permissions: Permissions) -> Self {
-        Self::from_mode(permissions.0)
     }
 }
 

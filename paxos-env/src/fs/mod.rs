@@ -25,12 +25,12 @@ use std::io;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use crate::platform::fs as system;
+
 pub use std::fs::TryLockError;
 
 pub use directory::{DirBuilder, DirEntry, ReadDir, read_dir};
-#[cfg(unix)]
-pub use file::fchown;
-pub use file::{File, OpenOptions};
+pub use file::{File, OpenOptions, fchown};
 pub use metadata::{FileType, Metadata, Permissions, Space};
 #[cfg(feature = "sim")]
 pub use mounted::{Attribute, Disk, Handle, MountGuard, mount};
@@ -45,13 +45,13 @@ pub fn is_mounted() -> bool {
 /// Like [`std::fs::metadata`].
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
     return_if_mounted!(disk => disk.metadata(path.as_ref()));
-    std::fs::metadata(path).map(Metadata::from)
+    system::metadata(path.as_ref())
 }
 
 /// Like [`std::fs::symlink_metadata`].
 pub fn symlink_metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
     return_if_mounted!(disk => disk.metadata(path.as_ref()));
-    std::fs::symlink_metadata(path).map(Metadata::from)
+    system::symlink_metadata(path.as_ref())
 }
 
 /// Like [`Path::try_exists`].
@@ -113,7 +113,7 @@ pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<(
 /// Like [`std::fs::rename`].
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     return_if_mounted!(disk => disk.rename(from.as_ref(), to.as_ref()));
-    std::fs::rename(from, to)
+    system::rename(from, to)
 }
 
 /// Like [`std::fs::hard_link`].
@@ -125,7 +125,7 @@ pub fn hard_link(original: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Resu
 /// Like [`std::fs::remove_file`].
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
     return_if_mounted!(disk => disk.remove_file(path.as_ref()));
-    std::fs::remove_file(path)
+    system::remove_file(path)
 }
 
 /// Like [`std::fs::create_dir`].
@@ -156,46 +156,25 @@ pub fn sync_dir(path: impl AsRef<Path>) -> io::Result<()> {
 }
 
 /// Like [`std::fs::set_permissions`].
-#[cfg(unix)]
 pub fn set_permissions(path: impl AsRef<Path>, permissions: Permissions) -> io::Result<()> {
     return_if_mounted!(_ => File::open(path)?.set_permissions(permissions));
-    std::fs::set_permissions(path, permissions.into())
+    system::set_permissions(path.as_ref(), permissions)
 }
 
-/// Like [`std::os::unix::fs::chown`].
-#[cfg(unix)]
+/// Like `std::os::unix::fs::chown`. Fails on Windows.
 pub fn chown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
     return_if_mounted!(_ => fchown(&File::open(path)?, uid, gid));
-    std::os::unix::fs::chown(path, uid, gid)
+    system::chown(path, uid, gid)
 }
 
 /// Measures the file system that holds `path`. Fails if it does not report its size.
-#[cfg(unix)]
 pub fn space(path: impl AsRef<Path>) -> io::Result<Space> {
     return_if_mounted!(disk => disk.space(path.as_ref()));
-
-    let stats = rustix::fs::statvfs(path.as_ref())?;
-    // Some file systems report zero blocks, and so zero free blocks.
-    if stats.f_blocks == 0 {
-        return Err(io::ErrorKind::Unsupported.into());
-    }
-
-    Ok(Space {
-        free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
-        total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
-    })
+    system::space(path.as_ref())
 }
 
 /// Returns whether the file system that holds `path`, or would hold it, has free space but no free
 /// inode. The system reports that with the same error as a full disk.
-#[cfg(unix)]
 pub fn is_out_of_inodes(path: &Path) -> bool {
-    if is_mounted() {
-        return false;
-    }
-
-    let path = Path::new(".").join(path);
-    let stats = path.ancestors().find_map(|ancestor| rustix::fs::statvfs(ancestor).ok());
-    // A file system without a limit reports zero inodes.
-    stats.is_some_and(|stats| stats.f_files > 0 && stats.f_favail == 0 && stats.f_bavail > 0)
+    !is_mounted() && system::is_out_of_inodes(path)
 }

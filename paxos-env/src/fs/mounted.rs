@@ -170,8 +170,7 @@ impl MountedFile {
     }
 }
 
-#[cfg(unix)]
-impl std::os::unix::fs::FileExt for MountedFile {
+impl crate::platform::fs::FileExt for MountedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.readable()?.read_at(buffer, offset)
     }

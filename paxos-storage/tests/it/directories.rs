@@ -1,14 +1,13 @@
 //! Real directories: fresh volumes, file modes and staged layouts.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::fs::{self, Permissions};
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use paxos_core::durable::Write;
 use paxos_core::ids::Slot;
-use paxos_storage::{StagedDir, Wal, private};
+use paxos_env::fs::{self, Permissions};
+use paxos_storage::{StagedDir, Wal};
 
 use crate::support::images::{image, make, store_of};
 use crate::support::{Open, format, small, value};
@@ -70,7 +69,12 @@ fn files_are_private_even_in_a_directory_written_with_wider_modes() {
 }
 
 #[test]
+#[cfg(unix)]
 fn inherit_owner_changes_nothing_through_links() {
+    use std::os::unix::fs::{MetadataExt, chown, symlink};
+
+    use paxos_storage::private;
+
     let scratch = tempfile::tempdir().unwrap();
     let (service, outside) = (scratch.path().join("service"), scratch.path().join("outside"));
     fs::create_dir(&service).unwrap();

@@ -11,6 +11,7 @@ mod basics;
 mod copies;
 mod crashes;
 mod damage;
+#[cfg(unix)]
 mod descriptors;
 mod device;
 mod directories;
@@ -27,6 +28,7 @@ mod memory;
 mod mounted;
 mod ordered;
 mod parity;
+mod platform;
 mod returns;
 mod same_round;
 mod scripts;

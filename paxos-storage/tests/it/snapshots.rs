@@ -418,6 +418,8 @@ fn compressed_image_is_smaller_and_round_trips() {
         let wal = Wal::open_or_format(&dir, &format(), options(compress));
         Open::recover(wal.unwrap())
     };
+    // Windows allocates the gaps.
+    #[cfg(unix)]
     let taken = || {
         let images = std::fs::read_dir(dir.join("snapshots")).unwrap().map(Result::unwrap);
         let images = images.filter(|file| file.path().extension().is_some_and(|it| it == "image"));
@@ -433,6 +435,7 @@ fn compressed_image_is_smaller_and_round_trips() {
         .collect();
     let mut log = open_with(true).unwrap();
     let facts = make(&mut store_of(&mut log), 5, &bytes).unwrap();
+    #[cfg(unix)]
     assert!(taken() < bytes.len() as u64 * 2 / 3, "{} of {}", taken(), bytes.len());
     drop(log);
     let mut log = open_with(false).unwrap();

@@ -4,13 +4,13 @@
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::ops::ControlFlow;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use paxos::admin::{Answer, FaultCode, Request};
+use paxos_env::platform::socket::{Stream, connect};
 
 use crate::outcome::Failure;
 
@@ -98,7 +98,7 @@ impl Answers {
 pub(crate) fn send(socket: &Path, request: Request) -> Answers {
     let (sender, lines) = mpsc::channel();
     let path = socket.to_owned();
-    // `UnixStream::connect` has no timeout, so a detached thread does the I/O.
+    // `connect` has no timeout, so a detached thread does the I/O.
     thread::spawn(move || {
         if let Err(error) = exchange(&path, &request, &sender) {
             // The caller may have timed out.
@@ -115,7 +115,7 @@ fn exchange(socket: &Path, request: &Request, answers: &Sender) -> Result<(), Re
         return crate::remote::exchange(address, request, answers);
     }
 
-    let mut stream = UnixStream::connect(socket).map_err(|error| connect_error(socket, &error))?;
+    let mut stream = connect(socket).map_err(|error| connect_error(socket, &error))?;
     let lost = |error: &io::Error| {
         RequestError::NoAnswer(format!("the connection to {} broke: {error}", socket.display()))
     };
@@ -216,8 +216,8 @@ pub(crate) fn open_stream(
     socket: &Path,
     request: &Request,
     timeout: Duration,
-) -> Result<Option<(Answer, BufReader<UnixStream>)>, RequestError> {
-    let mut stream = UnixStream::connect(socket).map_err(|error| connect_error(socket, &error))?;
+) -> Result<Option<(Answer, BufReader<Stream>)>, RequestError> {
+    let mut stream = connect(socket).map_err(|error| connect_error(socket, &error))?;
     let silent = || RequestError::NoAnswer(format!("no answer from {} in time", socket.display()));
     stream.set_read_timeout(Some(timeout)).map_err(|_| silent())?;
     // The node may have sent its reason for closing the connection.
@@ -257,6 +257,7 @@ pub(crate) fn combine_errors<T>(answers: Vec<Result<T, RequestError>>) -> Failur
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use std::io::Read as _;
     use std::os::unix::net::UnixListener;

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -126,7 +125,7 @@ pub(crate) fn check_visible(path: &Path) -> Result<(), String> {
 /// Gives a file that root has written to the service's user, who may have to restore it.
 fn give_to_owner_of(reference: &Path, file: &Path) {
     let change = || {
-        let owner = fs::metadata(reference)?;
+        let owner = paxos_env::fs::metadata(reference)?;
         let file = paxos_env::fs::File::open_no_follow(file)?;
         let written = file.metadata()?;
         if written.uid() == 0 && written.nlink() == 1 {

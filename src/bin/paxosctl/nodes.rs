@@ -1,8 +1,9 @@
 //! Resolves NODE arguments to socket paths. The address of a node on another machine passes for one.
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
+
+use paxos_env::platform::socket::is_socket;
 
 use crate::args::ManyNodes;
 use crate::outcome::Failure;
@@ -18,7 +19,7 @@ const PEERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Returns the node as `HOST:PORT`, if it has that form and is no file.
 pub(crate) fn as_address(node: &Path) -> Option<&str> {
-    let text = node.to_str().filter(|text| !text.contains('/'))?;
+    let text = node.to_str().filter(|text| !text.contains(std::path::is_separator))?;
     let (host, port) = text.rsplit_once(':')?;
     (!host.is_empty() && port.parse::<u16>().is_ok() && !node.exists()).then_some(text)
 }
@@ -101,7 +102,7 @@ fn resolve(node: &Path) -> Result<Vec<PathBuf>, Failure> {
     let Ok(file) = fs::metadata(node) else {
         return Ok(vec![node.to_owned()]);
     };
-    if file.file_type().is_socket() {
+    if is_socket(node, &file) {
         return Ok(vec![node.to_owned()]);
     }
     if !file.is_dir() {

@@ -1,10 +1,10 @@
 //! `supersede`: orders a node's cluster to replace others.
 
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use paxos::admin::{Answer, Request};
 use paxos::{ClusterId, service};
+use paxos_env::platform::socket::connect;
 use serde_json::json;
 
 use crate::args::OneHost;
@@ -14,7 +14,7 @@ use crate::{nodes, progress};
 pub(crate) fn run(target: &OneHost, clusters: &[ClusterId]) -> Result<(), Failure> {
     let dir = Path::new(&target.host);
     let socket = nodes::one("supersede", &target.host)?;
-    let report = if dir.is_dir() && UnixStream::connect(socket).is_err() {
+    let report = if dir.is_dir() && connect(&socket).is_err() {
         service::supersede(dir, clusters).map_err(|error| Failure::Failed(error.to_string()))?
     } else {
         progress::ask(target, Request::Supersede { clusters: clusters.to_vec() }, |answer| {

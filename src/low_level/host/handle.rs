@@ -183,7 +183,7 @@ impl Host {
     }
 
     /// Returns the started groups and the counters of the retired ones, as of one instant.
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     pub(crate) fn groups_and_retired_counts(&self) -> (Vec<Arc<Shared>>, Counts) {
         let retired = self.0.retired.lock().unwrap_or_else(PoisonError::into_inner);
         (self.0.started().values().map(|(_, shared)| Arc::clone(shared)).collect(), retired.clone())

@@ -408,7 +408,7 @@ impl Handler {
     async fn export(&self, file: &str) -> Answer {
         let started = self.now();
         let path = PathBuf::from(file);
-        if !path.is_absolute() {
+        if !path.has_root() {
             return error_answer(false, &format!("{file} is not an absolute path"));
         }
 

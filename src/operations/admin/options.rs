@@ -7,8 +7,8 @@ use std::path::PathBuf;
 /// The path and limits of an admin endpoint. Start from [`AdminOptions::socket`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AdminOptions {
-    /// The socket's path, at most 103 bytes long. Its directory must exist. An existing socket with
-    /// no listener is replaced.
+    /// The socket's path, on Linux at most 103 bytes long. Its directory must exist. An existing
+    /// socket with no listener is replaced.
     pub socket: PathBuf,
     /// The maximum number of open connections. Further ones get a `busy` error. Default 16.
     pub connections_max: usize,

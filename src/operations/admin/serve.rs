@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use paxos_core::pacing::Throttle;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::base::platform::socket::{self, Listener};
 use crate::low_level::node::Node;
 use crate::operations::admin::connection::{AdminConn, Input};
 use crate::operations::admin::handler::{Handler, Routed, Target};
@@ -75,7 +75,8 @@ impl Drop for AdminServing {
 }
 
 impl<M: StateMachine> Node<M> {
-    /// Opens an admin endpoint for this node, on a Unix socket with mode 0600.
+    /// Opens an admin endpoint for this node, on a Unix socket with mode 0600. On Windows, the
+    /// path is a private file with a loopback port and the tokens that give access to it.
     ///
     /// The socket's owner and root can then do everything `paxosctl` offers: read the status,
     /// change the membership, raise the level, trim the log, and write snapshots and backups. The
@@ -97,7 +98,7 @@ impl<M: StateMachine> Node<M> {
 
 /// Accepts connections until aborted. Aborting this task also aborts the connections.
 async fn accept_connections(
-    listener: UnixListener,
+    mut listener: Listener,
     target: Arc<dyn Target>,
     options: AdminOptions,
 ) {
@@ -117,11 +118,11 @@ async fn accept_connections(
         };
 
         match accepted {
-            Ok((stream, _)) if connections.len() < options.connections_max => {
+            Ok(stream) if connections.len() < options.connections_max => {
                 let target = Arc::clone(&target);
                 connections.spawn(serve_connection(Box::new(stream), target, options.clone()));
             }
-            Ok((stream, _)) => refuse(&stream),
+            Ok(stream) => refuse(&stream),
             Err(error) => {
                 if warnings.admit(Instant::now(), ACCEPT_WARNING_INTERVAL) {
                     let socket = &options.socket;
@@ -134,7 +135,7 @@ async fn accept_connections(
 }
 
 /// Sends a `busy` error if that is possible without blocking.
-fn refuse(stream: &UnixStream) {
+fn refuse(stream: &socket::Stream) {
     let reason = "too many admin connections: close some, or try again later".to_owned();
     let line = Answer::Error(Fault { code: FaultCode::Busy, reason }).to_line();
     let _written = stream.try_write(line.as_bytes());

@@ -11,16 +11,13 @@
 
 #![expect(clippy::disallowed_methods, reason = "a simulated process has no admin socket")]
 
-use std::os::unix::fs::{
-    DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
-};
-use std::os::unix::net::UnixListener as StdUnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
-use tokio::net::{UnixListener, UnixStream};
+use paxos_env::platform::{fs as system, socket};
 
+use crate::base::platform::socket::{Listener, is_abandoned};
 use crate::operations::admin::options::{AdminError, PATH_BYTES_MAX};
 
 /// The name of the socket inside its private directory.
@@ -36,7 +33,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     /// Creates the socket and starts listening.
-    pub(crate) async fn bind(path: &Path) -> Result<(Self, UnixListener), AdminError> {
+    pub(crate) async fn bind(path: &Path) -> Result<(Self, Listener), AdminError> {
         check_replaceable(path).await?;
         let failed = |error| AdminError::Socket { path: path.to_owned(), error };
         let private = create_private_dir(path)?;
@@ -46,10 +43,7 @@ impl Socket {
         let (listener, file) = bound.map_err(failed)?;
         // Construct the guard first, so that the file is removed if a later step fails.
         let socket = Self { path: path.to_owned(), file };
-        listener.set_nonblocking(true).map_err(failed)?;
-
-        let listener = UnixListener::from_std(listener).map_err(failed)?;
-        Ok((socket, listener))
+        Ok((socket, Listener::new(listener).map_err(failed)?))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -59,18 +53,18 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.file)
+        if system::symlink_metadata(&self.path)
+            .is_ok_and(|file| (file.dev(), file.ino()) == self.file)
         {
             let _removed = fs::remove_file(&self.path);
         }
     }
 }
 
-fn bind_within(temporary: &Path, path: &Path) -> io::Result<(StdUnixListener, (u64, u64))> {
-    let listener = StdUnixListener::bind(temporary)?;
-    fs::set_permissions(temporary, fs::Permissions::from_mode(0o600))?;
-    let file = fs::symlink_metadata(temporary)?;
-    fs::rename(temporary, path)?;
+fn bind_within(temporary: &Path, path: &Path) -> io::Result<(socket::Listener, (u64, u64))> {
+    let listener = socket::bind(temporary)?;
+    let file = system::symlink_metadata(temporary)?;
+    system::rename(temporary, path)?;
     Ok((listener, (file.dev(), file.ino())))
 }
 
@@ -85,11 +79,11 @@ fn create_private_dir(path: &Path) -> Result<PathBuf, AdminError> {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = path.with_file_name(format!(".{process}-{number}"));
         let bytes = dir.join(TEMPORARY_NAME).as_os_str().len().max(path.as_os_str().len());
-        if bytes > PATH_BYTES_MAX {
+        if bytes > PATH_BYTES_MAX && !socket::ALLOWS_LONG_PATHS {
             return Err(AdminError::PathTooLong { path: path.to_owned() });
         }
 
-        match fs::DirBuilder::new().mode(0o700).create(&dir) {
+        match system::create_dir(&dir, 0o700, false) {
             Ok(()) => return Ok(dir),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(AdminError::Socket { path: path.to_owned(), error }),
@@ -104,13 +98,9 @@ async fn check_replaceable(path: &Path) -> Result<(), AdminError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(AdminError::Socket { path: path.to_owned(), error }),
     };
-    if !file.file_type().is_socket() {
+    if !socket::is_socket(path, &file) {
         return Err(AdminError::NotASocket { path: path.to_owned() });
     }
 
-    match UnixStream::connect(path).await {
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-        // Any other error may come from a listener that is not accepting right now.
-        Ok(_) | Err(_) => Err(AdminError::InUse { path: path.to_owned() }),
-    }
+    if is_abandoned(path).await { Ok(()) } else { Err(AdminError::InUse { path: path.to_owned() }) }
 }

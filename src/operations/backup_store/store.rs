@@ -261,10 +261,8 @@ impl Store {
 
 /// Returns whether an error may end by itself.
 fn is_transient(error: &io::Error) -> bool {
-    /// What a network file system reports while its server is away.
-    const EIO: i32 = 5;
-
-    error.raw_os_error() == Some(EIO)
+    // A network file system reports a device failure while its server is away.
+    paxos_env::platform::errors::is_device_failure(error)
         || matches!(
             error.kind(),
             ErrorKind::ConnectionAborted

@@ -232,7 +232,7 @@ impl Driver {
                 }
                 #[cfg(feature = "service")]
                 Control::StateDamaged(failure) => self.on_state_damaged(*failure),
-                #[cfg(all(unix, feature = "ctl"))]
+                #[cfg(feature = "ctl")]
                 Control::AllowCopies => self.allow_copies(),
                 Control::PreferLeader(host) => self.prefer_leader(host),
                 Control::Transfer(request) => self.start_transfer(request, now),
@@ -241,7 +241,7 @@ impl Driver {
                 Control::Snapshot(request) => self.on_snapshot_request(request, now),
                 Control::Lend(request) => self.open_newest_snapshot(request),
                 Control::LendAgreed(request) => self.open_agreed_snapshot(request),
-                #[cfg(all(unix, feature = "ctl"))]
+                #[cfg(feature = "ctl")]
                 Control::Recheck => self.request_check(),
                 // The caller may have stopped waiting.
                 Control::Trim(through, reply_tx) => {

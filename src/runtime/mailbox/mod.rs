@@ -133,7 +133,7 @@ pub(crate) enum Control {
     #[cfg(feature = "service")]
     StateDamaged(Box<StopReason>),
     /// Lets the peers that wait for a copy discard their states without a quorum.
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     AllowCopies,
     /// Sets the host that leader balancing ranks first.
     PreferLeader(Option<ReplicaId>),
@@ -146,7 +146,7 @@ pub(crate) enum Control {
     /// Opens the newest snapshot that a majority has confirmed.
     LendAgreed(OpenRequest),
     /// Asks the leader to compare the states.
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     Recheck,
     /// Trims through this slot, or through the newest snapshot.
     Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),

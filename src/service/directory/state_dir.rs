@@ -42,8 +42,6 @@ use crate::types::error::{StartError, StopReason};
 use crate::types::machine::StateMachine;
 use crate::types::machine::files::StateFiles;
 
-/// The error number of a failed device. It has no [`ErrorKind`].
-const EIO: i32 = 5;
 /// The subdirectory in which a failed opening function is tried again.
 const TRIAL: &str = "paxos-trial";
 /// Begins the second line of [`OWNER`], for which earlier releases and recoveries refuse the files.
@@ -100,7 +98,7 @@ impl AsRef<Path> for StateDir {
 
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
-        || error.raw_os_error() == Some(EIO)
+        || paxos_env::platform::errors::is_device_failure(error)
 }
 
 /// Returns whether release 0.1.4 recorded this damage when it failed on a long key of a table. Its

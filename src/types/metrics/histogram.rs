@@ -64,7 +64,7 @@ impl Histogram {
 
     /// Returns each exported bound with the number of values up to and including it. The last
     /// entry has no bound and counts all values.
-    #[cfg(any(test, all(unix, feature = "ctl")))]
+    #[cfg(any(test, feature = "ctl"))]
     pub(crate) fn cumulative(&self) -> Vec<(Option<u64>, u64)> {
         let mut total = 0;
         let counts = self.exported.iter().enumerate().map(|(index, count)| {

@@ -5,7 +5,7 @@
 pub(crate) mod histogram;
 mod page;
 mod protocol;
-#[cfg(all(unix, feature = "ctl"))]
+#[cfg(feature = "ctl")]
 pub(crate) mod sources;
 
 use core::fmt;
@@ -24,7 +24,7 @@ use crate::types::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOU
 pub use crate::types::metrics::histogram::Distribution;
 pub(crate) use crate::types::metrics::histogram::Histogram;
 pub use crate::types::metrics::page::{Metric, MetricKind, Page};
-#[cfg(all(unix, feature = "ctl"))]
+#[cfg(feature = "ctl")]
 pub(crate) use crate::types::metrics::protocol::Counted;
 pub(crate) use crate::types::metrics::protocol::protocol_counters;
 
@@ -104,7 +104,7 @@ macro_rules! meters {
             }
 
             /// Returns the gauges' values, in the order of [`Metrics::gauges`].
-            #[cfg(all(unix, feature = "ctl"))]
+            #[cfg(feature = "ctl")]
             pub(crate) fn levels(&self) -> impl Iterator<Item = u64> + use<> {
                 [$(self.$gauge.get(),)*].into_iter()
             }

@@ -1,8 +1,9 @@
 //! What the tests and tools share: child processes, polling, ports, test data and a UDP proxy.
 //!
-//! It needs a Unix system, but nothing that only Linux has. A function that returns no `Result`
+//! Signals, the browser and shell commands need Unix. A function that returns no `Result`
 //! panics on failure, which fails the calling test.
 
+#[cfg(unix)]
 pub mod browser;
 mod data;
 mod minio;

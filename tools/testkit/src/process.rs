@@ -1,7 +1,6 @@
 //! A child process that is killed when it is dropped.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, ExitStatus};
 use std::{io, thread};
@@ -130,7 +129,10 @@ impl Drop for Process {
 
 fn read_log(log: &File) -> io::Result<String> {
     let mut bytes = vec![0; log.metadata()?.len() as usize];
-    log.read_exact_at(&mut bytes, 0)?;
+    #[cfg(unix)]
+    std::os::unix::fs::FileExt::read_exact_at(log, &mut bytes, 0)?;
+    #[cfg(windows)]
+    std::os::windows::fs::FileExt::seek_read(log, &mut bytes, 0).map(|len| bytes.truncate(len))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -149,6 +151,7 @@ pub fn send_signal(id: u32, name: &str) -> Result<(), String> {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use std::os::unix::process::ExitStatusExt as _;
 

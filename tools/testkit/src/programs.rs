@@ -9,8 +9,16 @@ use crate::poll::{PATIENCE, wait_for_within};
 use crate::process::Process;
 
 /// The only variables that a child inherits. `MUTANT` selects a mutant of `tools/mutants`.
-const INHERITED: [&str; 6] =
-    ["PATH", "TMPDIR", "LD_LIBRARY_PATH", "RUST_BACKTRACE", "LLVM_PROFILE_FILE", "MUTANT"];
+const INHERITED: [&str; 8] = [
+    "PATH",
+    "TMPDIR",
+    "TMP",
+    "SystemRoot",
+    "LD_LIBRARY_PATH",
+    "RUST_BACKTRACE",
+    "LLVM_PROFILE_FILE",
+    "MUTANT",
+];
 /// Set in the child of [`in_child_process`].
 const IS_CHILD: &str = "TESTKIT_CHILD";
 

@@ -261,6 +261,9 @@ fn admin_socket_is_required_only_when_given_explicitly() {
     assert_eq!(process.wait(), 1);
     let words = "exists and is not a socket";
     wait_for(words, || process.output().contains(words).then_some(()));
+    if !cfg!(target_os = "linux") {
+        return;
+    }
     // If the default socket's path is too long, the replica runs without one.
     let deep = cluster.scratch().join("d".repeat(100));
     fs::create_dir(&deep).unwrap();

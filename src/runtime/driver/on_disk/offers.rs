@@ -23,7 +23,7 @@ pub(super) struct Waiting {
     asked_at: Time,
     /// The slot of the state that it would discard.
     #[cfg_attr(
-        not(all(unix, feature = "ctl")),
+        not(feature = "ctl"),
         expect(dead_code, reason = "only an operator's order reads it")
     )]
     discards: Slot,
@@ -145,7 +145,7 @@ impl Driver {
     }
 
     /// Lets the waiting peers discard the states that they have now.
-    #[cfg(all(unix, feature = "ctl"))]
+    #[cfg(feature = "ctl")]
     pub(in crate::runtime::driver) fn allow_copies(&mut self) {
         let views = &mut self.snapshots.views;
         for (peer, waiting) in &views.unconfirmed {

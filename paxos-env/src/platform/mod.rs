@@ -1,0 +1,14 @@
+//! What differs between Unix and Windows, under one set of names. Every call is real, also in a
+//! simulated process. docs/adr/0101-windows-and-macos.md gives the reasons.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+use self::unix as system;
+#[cfg(windows)]
+use self::windows as system;
+
+pub use self::system::{errors, fs, socket, stdio};

@@ -1,0 +1,5 @@
+//! Linux and macOS.
+
+#[cfg(feature = "process")]
+pub(crate) mod signals;
+pub(crate) mod socket;

@@ -1,0 +1,5 @@
+//! Windows.
+
+#[cfg(feature = "process")]
+pub(crate) mod signals;
+pub(crate) mod socket;

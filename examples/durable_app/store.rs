@@ -49,7 +49,7 @@ pub(crate) struct Store(Database);
 
 impl Store {
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        // redb panics on a truncated file.
+        // redb 4.1 panics on a truncated file.
         let opened = catch_unwind(|| Database::builder().set_cache_size(CACHE_BYTES).create(path));
         let store = Self(opened.map_err(|_| Error::Corrupted("opening it panicked".into()))??);
 

@@ -87,7 +87,7 @@ pub(super) async fn restore(
     let database = spawn_blocking(move || creator.create()).await??;
     let mut importer = Importer::new(database, Arc::clone(&store.schema), level);
 
-    // The next chunks arrive while the last ones are written. Their pages fit in redb's write buffer.
+    // The next chunks arrive while the last ones are written.
     let mut chunks = vec![start];
     while !chunks.is_empty() {
         let writing = spawn_blocking(move || importer.write(chunks).map(|()| importer));

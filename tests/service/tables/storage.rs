@@ -75,14 +75,18 @@ fn batch_that_fills_a_layer_is_answered_before_that_is_written() {
             file.windows(row.len()).any(|text| row == *text)
         };
 
-        let steps = blobs(200, 20).into_iter().map(|(key, value)| Step::Insert(key, value));
-        apply(&mut tables, vec![steps.collect()]).await;
+        // redb may keep a volatile commit in memory. The flush that passes 1,024 rows is durable.
+        let insert = |key| Step::Insert(key, blob(key, 20));
+        apply(&mut tables, vec![(200..1100).map(insert).collect()]).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        apply(&mut tables, vec![(0..200).map(insert).collect()]).await;
         assert!(!has_last_row());
-        assert_eq!(contents(&tables), blobs(200, 20));
+        assert_eq!(contents(&tables), blobs(1100, 20));
 
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert!(has_last_row());
-        assert_eq!(contents(&tables), blobs(200, 20));
+        assert_eq!(contents(&tables), blobs(1100, 20));
     });
 }
 

@@ -175,17 +175,9 @@ impl RestoreOrder {
         if self.is_first { self.directory.withdraw_restore_order() } else { Ok(()) }
     }
 
-    /// Reports an export that cannot be opened. Unless it is missing, it may be a damaged or partly
-    /// copied backup, so the order stays.
-    pub(super) fn refuse_export(self, error: &BackupError) -> ServiceError {
-        let is_missing = matches!(error, BackupError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
-        if is_missing && self.is_first {
-            return self
-                .withdraw()
-                .err()
-                .unwrap_or_else(|| ServiceError::Backup(error.to_string()));
-        }
-
+    /// Reports an export that cannot be opened. The order stays, because the file may be partly
+    /// copied, or on a volume that is not mounted yet.
+    pub(super) fn refuse_export(&self, error: &BackupError) -> ServiceError {
         let dir = self.directory.path().display();
         let remedy = self.directory.restore_remedy();
         ServiceError::Backup(format!("{error}. No node starts in {dir} until you {remedy}"))

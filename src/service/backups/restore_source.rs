@@ -34,7 +34,7 @@ impl RestoreOrder {
     /// # Errors
     ///
     /// As [`RestoreOrder::restore_url`], or as [`Backup::open`] and [`RestoreOrder::restore`].
-    /// If the file does not exist, the order is withdrawn.
+    /// If the file is missing or unusable, the order stays.
     pub async fn restore_from(
         self,
         location: &str,
@@ -51,10 +51,7 @@ impl RestoreOrder {
         let progress = progress.clone();
         blocking(move || {
             progress.set_step(format!("verifying {file}"));
-            let backup = match Backup::open(file) {
-                Ok(backup) => backup,
-                Err(error) => return Err(self.refuse_export(&error)),
-            };
+            let backup = Backup::open(file).map_err(|error| self.refuse_export(&error))?;
 
             progress.set_step("writing the new log");
             Ok((self.restore(&backup)?, RestoreSource::File(Box::new(backup))))

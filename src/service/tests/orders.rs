@@ -444,7 +444,7 @@ fn unfinished_restore_keeps_the_node_from_starting_empty() {
 }
 
 #[test]
-fn missing_export_leaves_no_order_and_an_unusable_one_names_the_way_out() {
+fn missing_or_unusable_export_keeps_the_order_and_names_the_way_out() {
     simulate(async {
         let site = Site::new().await;
         let file = site.dir(0).with_file_name("export");
@@ -455,12 +455,12 @@ fn missing_export_leaves_no_order_and_an_unusable_one_names_the_way_out() {
             let restoring = order.restore_from(file.to_str().unwrap(), &options, None, &progress);
             Box::pin(restoring).await.unwrap_err().to_string()
         };
-        assert!(!fail().await.contains("restore-ordered"));
+        assert!(fail().await.contains("restore-ordered"));
+        assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
+        fs::remove_file(site.dir(0).join("pending/restore-ordered")).unwrap();
         site.open(0).await.shutdown().await.unwrap();
 
         fs::write(&file, backup::MAGIC).unwrap();
-        assert!(fail().await.contains("restore-ordered"));
-        fs::remove_file(&file).unwrap();
         assert!(fail().await.contains("restore-ordered"));
         assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
     });

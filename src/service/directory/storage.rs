@@ -106,7 +106,7 @@ pub(super) fn open_adapter(
 pub(super) struct CheckedStorage {
     storage: Box<dyn Storage>,
     record: AdapterRecord,
-    /// `None` until the recovery has passed the checks.
+    /// `None` until the recovery has passed the checks, and for an adapter without a device.
     marks: Option<Marks>,
     /// Whether the program can create groups.
     needs_groups: bool,
@@ -177,7 +177,10 @@ impl CheckedStorage {
         // The old marks are needed until the record rules out every copy of their run.
         self.record.incarnation = Some(incarnation.bits());
         directory.update_adapter_record(&self.record)?;
-        self.marks = Some(Marks::create(&home, groups).map_err(failed)?);
+        // Other adapters are called on the runtime's threads, which must not wait for a file.
+        if self.storage.blocking() == Blocking::Device {
+            self.marks = Some(Marks::create(&home, groups).map_err(failed)?);
+        }
         Ok(())
     }
 
@@ -210,7 +213,7 @@ impl Storage for CheckedStorage {
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
-        let marks = self.marks.as_mut().ok_or(StorageError::Poisoned)?;
+        let Some(marks) = &mut self.marks else { return self.storage.persist(batches) };
         marks.record(batches, |batches| self.storage.persist(batches))
     }
 
@@ -244,7 +247,9 @@ impl Storage for CheckedStorage {
 
     fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         let created = self.storage.create_groups(formats)?;
-        self.marks.as_mut().ok_or(StorageError::Poisoned)?.add(&created);
+        if let Some(marks) = &mut self.marks {
+            marks.add(&created);
+        }
         self.record.groups.add(formats);
         let what = "cannot record the new groups".to_owned();
         self.save_groups().map_err(|source| StorageError::Io { what, source })?;

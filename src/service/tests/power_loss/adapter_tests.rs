@@ -7,8 +7,8 @@ use futures::FutureExt as _;
 use paxos_core::ids::{ClusterId, GroupId, Slot};
 use paxos_core::port::{Format, Storage as _};
 use paxos_env::fs;
-use paxos_storage::Wal;
 use paxos_storage::sim::SimFs;
+use paxos_storage::{MemoryStorage, Wal};
 use testkit::PATIENCE;
 use tokio::time::timeout;
 
@@ -213,6 +213,19 @@ fn storage_that_is_put_back_within_its_last_run_is_refused_until_the_newest_retu
         });
     });
     run_node_with(settings(), &disk, assert_has_both_groups);
+}
+
+#[test]
+fn only_an_adapter_with_its_own_thread_writes_marks() {
+    let in_memory =
+        settings().storage_adapter(|_, format| Ok(MemoryStorage::formatted(format.clone())));
+    for (settings, has_marks) in [(in_memory, false), (settings(), true)] {
+        let disk = run_node_with(settings, &without_node(&TWO_GROUPS), async |node| {
+            create(&node.host(), [8], "sum").await;
+            add(&node.host(), 8, 1).await;
+        });
+        assert_eq!(on(&disk, || fs::is_present(path("replica/storage.marks"))), has_marks);
+    }
 }
 
 #[test]

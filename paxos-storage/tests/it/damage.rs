@@ -10,7 +10,7 @@ use paxos_storage::MemoryStorage;
 use paxos_storage::sim::SimFs;
 
 use crate::support::{
-    Open, accepted, ballot, facts, format, hidden_loss, newest_segment, open, value,
+    Open, accepted, ballot, facts, format, hidden_loss, newest_segment, open, value, with_slashes,
 };
 
 /// Returns the expected recovery result for each prefix of `writes`, from empty to complete.
@@ -636,7 +636,7 @@ fn a_log_without_its_meta_is_damaged_and_not_new() {
         let Err(StorageError::Corrupt { what }) = attempt.map(|_| ()) else {
             panic!("expected a corruption error");
         };
-        assert!(what.contains("/data/META") && what.contains("missing"), "{what}");
+        assert!(with_slashes(&what).contains("/data/META") && what.contains("missing"), "{what}");
         assert!(what.contains("keep the directory as it is"), "{what}");
     }
     assert_eq!(contents(), before);

@@ -11,14 +11,16 @@ use paxos_core::quorum::QuorumRule;
 use paxos_storage::Wal;
 use paxos_storage::sim::{SimFs, SimOp};
 
-use crate::support::{DIR, Open, accepted, format, newest_segment, open, small, value};
+use crate::support::{
+    DIR, Open, accepted, format, newest_segment, open, small, value, with_slashes,
+};
 
 /// Asserts that the message is one line and contains all `parts`.
 fn assert_says(error: &StorageError, parts: &[&str]) {
-    let text = error.to_string();
+    let text = with_slashes(&error.to_string());
     assert!(!text.contains('\n'), "expected one line: {text}");
     for part in parts {
-        assert!(text.contains(part), "{part:?} is missing in: {text}");
+        assert!(text.contains(&with_slashes(part)), "{part:?} is missing in: {text}");
     }
 }
 

@@ -11,6 +11,7 @@ use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
 
 use crate::support::{
     DIR, OPS, Open, accepted, ballot, format, newest_segment, open, open_wal, small, value,
+    with_slashes,
 };
 
 /// `PostgreSQL` retried a failed fsync. The kernel had marked the pages clean, so the retry
@@ -24,7 +25,7 @@ fn t17_wal_3_failed_fsync_or_write_poisons_the_log() {
         fs.fail(op, 0, ErrorKind::Other);
         let error = log.write(vec![accepted(2, 1, value(2, 3000))]).unwrap_err();
         let StorageError::Io { what, .. } = &error else { panic!("{error}") };
-        assert!(what.contains("/data/wal/"), "no file name in: {what}");
+        assert!(with_slashes(what).contains("/data/wal/"), "no file name in: {what}");
         let _ = fs.trace();
         for _ in 0..3 {
             let later = log.write(vec![accepted(3, 1, value(3, 10))]);
@@ -305,7 +306,9 @@ fn t20_second_open_of_a_directory_is_refused() {
     let held = Wal::open_or_format(&dir, &format(), small()).unwrap();
     let second = Wal::open(&dir, &format(), small()).unwrap_err();
     assert!(matches!(&second, StorageError::AlreadyOpen { path, .. } if *path == dir));
-    if std::fs::read_to_string("/proc/locks").is_ok_and(|locks| locks.contains("FLOCK")) {
+    if cfg!(unix)
+        && std::fs::read_to_string("/proc/locks").is_ok_and(|locks| locks.contains("FLOCK"))
+    {
         assert!(second.to_string().contains(&format!("(pid {})", std::process::id())), "{second}");
     }
     assert!(second.to_string().contains("data"), "{second}");

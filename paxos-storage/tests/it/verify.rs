@@ -12,7 +12,7 @@ use paxos_storage::report::{Entry, Loss, Verification, list_on, verify_on};
 use paxos_storage::sim::SimFs;
 
 use crate::support::images::{self, image, store_of};
-use crate::support::{DIR, accepted, ballot, open, open_wal, value};
+use crate::support::{DIR, accepted, ballot, open, open_wal, value, with_slashes};
 
 fn verify(fs: &SimFs) -> Verification {
     verify_on(fs.clone(), DIR).unwrap()
@@ -148,7 +148,7 @@ fn zeroed_truncated_and_missing_files_are_reported() {
     let gone = told(false, &|fs| {
         paxos_storage::fs::FileSystem::remove(fs, "/data/META".as_ref()).unwrap();
     });
-    assert!(gone.contains("/data/META, offset 0: the file is missing"), "{gone}");
+    assert!(with_slashes(&gone).contains("/data/META, offset 0: the file is missing"), "{gone}");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io;
 
-use windows_permissions::constants::SeObjectType::SE_FILE_OBJECT;
+use windows_permissions::constants::SeObjectType::{SE_FILE_OBJECT, SE_KERNEL_OBJECT};
 use windows_permissions::constants::SecurityInformation;
 use windows_permissions::utilities::current_process_sid;
 use windows_permissions::{LocalBox, SecurityDescriptor, wrappers};
@@ -22,7 +22,12 @@ pub(super) fn make_private(file: &mut File) -> io::Result<()> {
 
     let list = descriptor.dacl().expect("the text has a list");
     let parts = SecurityInformation::Dacl | SecurityInformation::ProtectedDacl;
-    wrappers::SetSecurityInfo(file, SE_FILE_OBJECT, parts, None, None, Some(list), None)
+    wrappers::SetSecurityInfo(file, SE_FILE_OBJECT, parts, None, None, Some(list), None)?;
+    if !is_private(file)? {
+        // Wine adds the parent's grants even to a protected list, unless it is set in this way.
+        wrappers::SetSecurityInfo(file, SE_KERNEL_OBJECT, parts, None, None, Some(list), None)?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_private(file: &File) -> io::Result<bool> {

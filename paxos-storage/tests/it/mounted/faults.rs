@@ -22,7 +22,8 @@ fn disk() -> SimFs {
 
 fn files(disk: &SimFs) -> String {
     let files = on(disk, || read_tree(Path::new("/"))).into_iter().filter_map(|(path, bytes)| {
-        Some(format!("{}={}", path.display(), String::from_utf8(bytes?).unwrap()))
+        let path = crate::support::with_slashes(&path.to_string_lossy());
+        Some(format!("{path}={}", String::from_utf8(bytes?).unwrap()))
     });
     files.collect::<Vec<_>>().join(" ")
 }

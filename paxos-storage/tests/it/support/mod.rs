@@ -19,7 +19,7 @@ use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
 
-pub(crate) const DIR: &str = "/data";
+pub(crate) const DIR: &str = if cfg!(windows) { r"\data" } else { "/data" };
 pub(crate) const GROUP: GroupId = GroupId::new(3);
 
 pub(crate) fn format() -> Format {
@@ -202,4 +202,9 @@ pub(crate) fn scrub(scrubber: &Scrubber<SimFs>) -> Vec<Outcome> {
         }
     }
     panic!("the scrub does not end");
+}
+
+/// Rewrites the paths in a message as Unix shows them.
+pub(crate) fn with_slashes(text: &str) -> String {
+    text.replace(std::path::MAIN_SEPARATOR, "/")
 }

@@ -141,8 +141,17 @@ fn describe_path(path: &Path, flags: u32) -> io::Result<Metadata> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             describe(&open_with(path, 0, flags)?)
         }
+        Err(error) if error.kind() == ErrorKind::NotFound && is_below_a_file(path) => {
+            Err(ErrorKind::NotADirectory.into())
+        }
         opened => describe(&opened?),
     }
+}
+
+/// Windows reports such a path as missing.
+fn is_below_a_file(path: &Path) -> bool {
+    let nearest = path.ancestors().skip(1).find_map(|ancestor| ancestor.metadata().ok());
+    nearest.is_some_and(|found| found.is_file())
 }
 
 pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {

@@ -97,5 +97,8 @@ pub(crate) fn files(fs: &SimFs) -> Vec<String> {
 }
 
 pub(crate) fn paths(fs: &SimFs) -> Vec<PathBuf> {
-    files(fs).into_iter().map(|name| PathBuf::from("/data/snapshots").join(name)).collect()
+    files(fs)
+        .into_iter()
+        .map(|name| PathBuf::from(super::DIR).join("snapshots").join(name))
+        .collect()
 }

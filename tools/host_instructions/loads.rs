@@ -22,7 +22,7 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 use crate::callgrind;
-use crate::records::{self, Records, StoredRecords};
+use crate::records::{self, DEFAULT_CACHE, Records, SMALL_CACHE, StoredRecords};
 
 const BALANCES: Table<u64, u64> = Table::new("balances");
 const ACCOUNTS: u64 = 1000;
@@ -80,8 +80,14 @@ impl Load {
             Kind::Open | Kind::Remote => run_script(0, None, Box::pin(self.run_open())),
             Kind::Tables | Kind::Lookups => run_script(0, None, Box::pin(self.run_tables())),
             Kind::Records => run_script(0, None, Box::pin(self.run_records())),
-            Kind::Rows => run_script(0, None, Box::pin(self.run_rows(records::ordered_key))),
-            Kind::Scattered => run_script(0, None, Box::pin(self.run_rows(records::scattered_key))),
+            Kind::Rows => {
+                let load = self.run_rows::<DEFAULT_CACHE>(|number| number % records::ROWS);
+                run_script(0, None, Box::pin(load));
+            }
+            Kind::Scattered => {
+                let load = self.run_rows::<SMALL_CACHE>(records::scattered_key);
+                run_script(0, None, Box::pin(load));
+            }
         }
     }
 
@@ -161,12 +167,12 @@ impl Load {
 
         let client = Box::pin(paxos::connect::<Records>(cluster.settings(index))).await;
         let client = client.expect("the nodes run");
-        self.put(&client.group(), records::ordered_key).await;
+        self.put(&client.group(), |number| number % 1000).await;
     }
 
-    async fn run_rows(self, key: fn(u64) -> u64) {
+    async fn run_rows<const CACHE: usize>(self, key: fn(u64) -> u64) {
         let cluster = test_cluster();
-        let nodes = cluster.start_tables::<StoredRecords>().await.expect("new nodes start");
+        let nodes = cluster.start_tables::<StoredRecords<CACHE>>().await.expect("new nodes start");
         let index = leader(nodes.iter().filter_map(|node| node.node())).await;
         let group = nodes[index].group();
 

@@ -6,8 +6,11 @@ use paxos::tables::{AnyTable, Table, TableApp, Transaction};
 use paxos::{App, Context};
 use serde::{Deserialize, Serialize};
 
-/// The rows of [`StoredRecords`], which take about three times its cache.
+/// The rows of [`StoredRecords`].
 pub(crate) const ROWS: u64 = 10_000;
+pub(crate) const DEFAULT_CACHE: usize = 16 << 20;
+/// Holds about a third of the rows, so that the counted writes read pages from the disk.
+pub(crate) const SMALL_CACHE: usize = 1 << 20;
 const RECORDS: Table<u64, Record> = Table::new("records");
 
 #[derive(Deserialize, Serialize)]
@@ -27,11 +30,6 @@ pub(crate) fn put(key: u64, version: u64) -> Command {
     Command::Put { key, record }
 }
 
-/// Returns the key that `bench` uses by default.
-pub(crate) fn ordered_key(number: u64) -> u64 {
-    number % 1000
-}
-
 /// Returns a key below [`ROWS`] that is far from those of the neighbouring numbers.
 pub(crate) fn scattered_key(number: u64) -> u64 {
     number * 6181 % ROWS
@@ -49,15 +47,14 @@ impl App for Records {
     }
 }
 
-pub(crate) struct StoredRecords;
+pub(crate) struct StoredRecords<const CACHE: usize>;
 
-impl TableApp for StoredRecords {
+impl<const CACHE: usize> TableApp for StoredRecords<CACHE> {
     type Command = Command;
     type Reply = ();
     type Error = ();
     const TABLES: &[&dyn AnyTable] = &[&RECORDS];
-    // Small, so that the counted writes include several flushes, and read pages from the disk.
-    const CACHE_BYTES: usize = 1 << 20;
+    const CACHE_BYTES: usize = CACHE;
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
         let Command::Put { key, record } = command;

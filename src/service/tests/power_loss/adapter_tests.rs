@@ -194,6 +194,8 @@ fn storage_that_is_put_back_within_its_last_run_is_refused_until_the_newest_retu
     let storage = path("replica/storage");
     let disk = run_node_with(settings(), &SURVIVOR, async |node| {
         create(&node.host(), [8], "sum").await;
+        // The group's replica is stored only after `create` has returned.
+        add(&node.host(), 8, 1).await;
         copy_files(&storage, Path::new("/var/earlier"));
         add(&node.host(), 8, 1).await;
     });

@@ -52,7 +52,8 @@ impl StateMachine for Counter {
 fn member(line: &str) -> Option<Member> {
     let mut words = line.split_whitespace();
     let id = ReplicaId::new(words.next()?.parse().ok()?);
-    let (address, pin) = (words.next()?, parse_pin(words.next()?).ok()?);
+    let address = words.next()?;
+    let pin = parse_pin(words.next()?).ok()?;
     Some(Member { id, addresses: vec![address.to_owned()], keys: vec![pin] })
 }
 

@@ -77,7 +77,7 @@ fn imported_names(code: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn transport_modules_have_no_import_cycle() {
     let mut imports = BTreeSet::new();
-    for source in all().into_iter().filter(|source| !source.path.ends_with("/tests.rs")) {
+    for source in all() {
         let Some(path) = source.path.strip_prefix("paxos-transport-quic/src/") else { continue };
         let module = path.split(['/', '.']).next().unwrap();
         let code = code_without_tests(&source);

@@ -40,6 +40,3 @@ pub(crate) fn receive(
     *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
     Ok(())
 }
-
-#[cfg(test)]
-mod tests;

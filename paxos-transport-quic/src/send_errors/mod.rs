@@ -222,3 +222,6 @@ impl UdpPoller for Poller {
         Poll::Ready(result)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -477,16 +477,6 @@ mod tests {
 
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(160_000_897, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-        let remedies = &outcome.coverage.remedies;
-        assert!(remedies.contains_key("groups_unavailable: RecoverGroups"), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
     fn new_voter_with_a_fast_disk_keeps_leading_beside_slow_ones() {
         let arguments = ClusterArguments::default();
         let outcome = arguments.simulation().run_seed(160_001_533, &arguments.options());

@@ -6,5 +6,6 @@ mod faults;
 mod history;
 mod https;
 mod locked;
+mod lost_voters;
 mod restores;
 mod schedule;

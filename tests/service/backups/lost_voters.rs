@@ -1,0 +1,75 @@
+//! A restore during which a host fails.
+
+use std::time::Duration;
+
+use paxos::app::Replicated;
+use paxos::operations::backup::Progress;
+use paxos::service::Survivors;
+use paxos::{HostService, ReplicaId};
+use paxos_env::fs;
+use testkit::{PATIENCE, eventually, until_within};
+use tokio::time::{sleep, timeout};
+
+use crate::support::groups::{Counter, add, create, group, total};
+use crate::support::nodes::Site;
+use crate::support::operator::recover_group;
+use crate::support::simulation::simulate;
+
+/// Leaves the first directory recovered and the others empty. Returns the sum of group 1.
+async fn recover_first_host(site: &Site) -> u64 {
+    let hosts = site.ready_hosts([0, 1, 2]).await;
+    create(&hosts[0], [1], "sum").await;
+    let sum = add(&hosts[0], 1, 10).await;
+    for host in hosts {
+        host.shutdown().await.unwrap();
+    }
+
+    let progress = Progress::default();
+    let others = [site.dir(1), site.dir(2)];
+    let survivors = Survivors::inspect_async(&site.dir(0), &others, &progress).await.unwrap();
+    survivors.recover(site.settings(0).wal, false, &progress).unwrap();
+    for dir in others {
+        fs::remove_dir_all(dir).unwrap();
+    }
+    sum
+}
+
+/// Returns the voter that group 1 gains first, before it gains another.
+async fn second_voter(first: &HostService) -> ReplicaId {
+    loop {
+        if let Ok(node) = first.node::<Replicated<Counter>>(group(1)).await
+            && let [_, second] = node.membership().voters()
+        {
+            return second.id;
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn names_recover_groups(host: &HostService) -> bool {
+    host.probes().report().problems.iter().any(|problem| {
+        problem.name == "groups_unavailable" && problem.remedy.contains("`paxosctl recover-groups`")
+    })
+}
+
+#[test]
+fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
+    simulate(async {
+        let site = Site::new().await;
+        let sum = recover_first_host(&site).await;
+        let first = site.host(0).await;
+        let mut joiners = vec![site.host(1).await, site.host(2).await];
+
+        let lost = timeout(PATIENCE, second_voter(&first)).await.unwrap();
+        assert!(!names_recover_groups(&first));
+        joiners.retain(|host| host.id() != Some(lost));
+        until_within(PATIENCE, "the remedy", || names_recover_groups(&first)).await;
+        assert!(!first.is_restored());
+
+        let report = eventually("a lost group", async || recover_group(&first, group(1)).await);
+        assert_eq!(report.await.error, None);
+        until_within(PATIENCE, "the end of the restore", || first.is_restored()).await;
+        assert_eq!(total(&first, 1).await, sum);
+        until_within(PATIENCE, "the end of the problem", || !names_recover_groups(&first)).await;
+    });
+}

@@ -55,3 +55,7 @@ mod transactions;
 mod transports;
 mod volumes;
 mod wire;
+
+/// The server's allocator, because one test measures the store in this process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -124,8 +124,20 @@ impl Survivors {
                 .expect("only a dedicated catalog is replayed");
         }
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(refusal)?.block_on(survivors.with_plan())
+        let plan = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.map_err(refusal)?.block_on(survivors.with_plan())
+        };
+        if tokio::runtime::Handle::try_current().is_err() {
+            return plan();
+        }
+        if paxos_env::is_simulated() {
+            return Err(refusal("a simulated process must call `Survivors::inspect_async`"));
+        }
+
+        // Tokio does not run one runtime inside another.
+        let thread = paxos_env::thread::spawn("paxos-survivors", plan).map_err(refusal)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Like [`Survivors::inspect`], for a tool that has a runtime. It still blocks on the disk.

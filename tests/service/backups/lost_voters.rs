@@ -26,6 +26,9 @@ async fn recover_first_host(site: &Site) -> u64 {
 
     let progress = Progress::default();
     let others = [site.dir(1), site.dir(2)];
+    let refusal = Survivors::inspect(&site.dir(0), &others, &progress).unwrap_err();
+    assert!(refusal.to_string().contains("inspect_async"), "{refusal}");
+
     let survivors = Survivors::inspect_async(&site.dir(0), &others, &progress).await.unwrap();
     survivors.recover(site.settings(0).wal, false, &progress).unwrap();
     for dir in others {

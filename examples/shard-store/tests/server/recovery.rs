@@ -12,6 +12,7 @@ use paxos::service::Survivors;
 use paxos::storage::WalOptions;
 use paxos::types::cluster::{GroupId, ReplicaId};
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 use crate::cluster::retry;
 use crate::process::{connect, free_base_port, start_host, turn, wait_for, wait_until_ready};
@@ -84,7 +85,12 @@ fn store_serves_again_after_either_forced_recovery() {
     drop(hosts);
 
     let progress = Progress::default();
-    let survivors = Survivors::inspect(&dir.join("1"), &[], &progress).unwrap();
+    let inspect = || Survivors::inspect(&dir.join("1"), &[], &progress).unwrap();
+    let groups = inspect().groups().to_vec();
+    // A tool may call it from `#[tokio::main]`.
+    let survivors = Runtime::new().unwrap().block_on(async { inspect() });
+    assert_eq!(survivors.groups(), groups);
+
     let options = WalOptions { segment_bytes: 256 << 10, ..WalOptions::default() };
     survivors.recover(options, false, &progress).unwrap();
     for host in ["2", "3"] {

@@ -182,13 +182,13 @@ impl Config {
         rule(
             (1..=PAGE_BYTES_LIMIT).contains(&self.batch_bytes_max),
             "batch_bytes_max",
-            "between 1 and 7 MiB",
+            "above zero and at most 7 MiB",
         )?;
 
         rule(
             (1..=PAGE_BYTES_LIMIT).contains(&self.page_bytes_max),
             "page_bytes_max",
-            "between 1 and 7 MiB",
+            "above zero and at most 7 MiB",
         )?;
 
         rule(

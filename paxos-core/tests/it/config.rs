@@ -138,6 +138,6 @@ fn out_of_range_setting_is_reported_with_its_limit() {
     );
     assert_eq!(
         refused(Config { page_bytes_max: PAGE_BYTES_LIMIT + 1, ..usual() }),
-        "config field page_bytes_max must be between 1 and 7 MiB"
+        "config field page_bytes_max must be above zero and at most 7 MiB"
     );
 }

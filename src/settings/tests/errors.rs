@@ -103,6 +103,16 @@ fn value_out_of_range_is_named_with_its_line() {
 }
 
 #[test]
+fn batch_must_hold_an_empty_command() {
+    assert_third_line_refused(&[
+        ("batch_bytes_max = 4", "batch_bytes_max is too small for any command"),
+        ("batch_bytes_max = 43", "a size without a unit is in bytes"),
+        ("batch_bytes_max = '8MiB'", "batch_bytes_max must be above zero and at most 7 MiB"),
+    ]);
+    Settings::from_toml("batch_bytes_max = 44").unwrap().check().unwrap();
+}
+
+#[test]
 fn bad_variable_is_named() {
     for (name, value, expected) in [
         ("PAXOS_PEER", "a:1", "unknown environment variable PAXOS_PEER; did you mean PAXOS_PEERS?"),

@@ -6,6 +6,7 @@ pub(crate) mod trace;
 use core::time::Duration;
 use std::sync::Arc;
 
+use paxos_core::codec::{BATCH_HEADER_LEN, COMMAND_HEADER_LEN};
 use paxos_core::config::Config;
 
 use crate::types::error::StartError;
@@ -147,6 +148,10 @@ impl NodeOptions {
             (
                 self.request_timeout > config.election_timeout,
                 "request_timeout must be above the election timeout, or commands time out during an election",
+            ),
+            (
+                config.batch_bytes_max >= BATCH_HEADER_LEN + COMMAND_HEADER_LEN,
+                "batch_bytes_max is too small for any command; a size without a unit is in bytes",
             ),
         ];
 

@@ -319,7 +319,8 @@ pub(crate) enum Verb {
     /// Take a snapshot on a node, and wait until it is durable
     ///
     /// Nodes also take snapshots automatically as their logs grow. If nothing was applied since the
-    /// last snapshot, that one is reported. Snapshots of one slot have the same digest on all nodes.
+    /// last snapshot, that one is reported. The digest covers the snapshot's bytes, so equal states can
+    /// have different digests, as with a hash map. `paxosctl health` reports states that differ.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
     Snapshot(OneNode),
 

@@ -383,7 +383,7 @@ pub struct SnapshotReport {
     pub slot: Slot,
     /// The size of its image.
     pub bytes: u64,
-    /// The image's digest, as 32 hex digits. It is the same on all replicas for a given slot.
+    /// The image's digest, as 32 hex digits. Equal states can have different images.
     pub digest: String,
     /// The duration of the request.
     #[serde(rename = "took_ms", with = "plain")]

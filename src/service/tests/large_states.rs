@@ -79,6 +79,8 @@ async fn start_blocked(forks: bool) -> (TestCluster, Vec<AppNode<Slow>>, Arc<Con
     // Near its quota, a state is also serialized to measure it.
     settings.host.memory_quota_bytes = 1 << 50;
     settings.config.election_timeout = Duration::from_secs(2);
+    // A leader that is blocked for this long hands over, and replicas without a leader take no turns.
+    settings.node.request_timeout = PATIENCE / 2;
 
     let cluster = TestCluster::with_settings(3, settings).unwrap();
     let nodes = cluster.start(|| Slow { count: 0, control: Arc::clone(&control) }).await.unwrap();

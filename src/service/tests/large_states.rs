@@ -72,15 +72,15 @@ impl App for Slow {
     }
 }
 
-async fn start_blocked(forks: bool) -> (TestCluster, Vec<AppNode<Slow>>, Arc<Control>) {
+async fn start_blocked(
+    forks: bool,
+    mut settings: Settings,
+) -> (TestCluster, Vec<AppNode<Slow>>, Arc<Control>) {
     let control = Arc::new(Control { forks, ..Control::default() });
-    let mut settings = Settings::default();
     settings.node.snapshot_slots = 20;
     // Near its quota, a state is also serialized to measure it.
     settings.host.memory_quota_bytes = 1 << 50;
     settings.config.election_timeout = Duration::from_secs(2);
-    // A leader that is blocked for this long hands over, and replicas without a leader take no turns.
-    settings.node.request_timeout = PATIENCE / 2;
 
     let cluster = TestCluster::with_settings(3, settings).unwrap();
     let nodes = cluster.start(|| Slow { count: 0, control: Arc::clone(&control) }).await.unwrap();
@@ -97,7 +97,7 @@ async fn finish_snapshots(nodes: &[AppNode<Slow>], control: &Control) {
 
 #[tokio::test]
 async fn forked_state_answers_during_snapshots_and_comparisons() {
-    let (_cluster, nodes, control) = start_blocked(true).await;
+    let (_cluster, nodes, control) = start_blocked(true, Settings::default()).await;
     let all_encode = async || {
         nodes[0].execute(()).await.unwrap();
         (control.encoding.load(SeqCst) == 9).then_some(())
@@ -113,7 +113,10 @@ async fn forked_state_answers_during_snapshots_and_comparisons() {
 
 #[tokio::test]
 async fn other_states_pause_one_replica_at_a_time() {
-    let (_cluster, nodes, control) = start_blocked(false).await;
+    let mut settings = Settings::default();
+    // A leader that is blocked for this long hands over, and replicas without a leader take no turns.
+    settings.node.request_timeout = PATIENCE / 2;
+    let (_cluster, nodes, control) = start_blocked(false, settings).await;
     for _ in 0..60 {
         let commands = nodes.iter().map(|node| Box::pin(node.execute(())));
         drop(futures::future::select_ok(commands).await.unwrap());
@@ -126,7 +129,7 @@ async fn other_states_pause_one_replica_at_a_time() {
 
 #[tokio::test]
 async fn long_comparisons_leave_each_follower_out_in_turn() {
-    let (_cluster, nodes, control) = start_blocked(false).await;
+    let (_cluster, nodes, control) = start_blocked(false, Settings::default()).await;
     control.is_blocked.store(false, SeqCst);
     control.hashes_slowly.store(true, SeqCst);
 

@@ -21,7 +21,8 @@ use crate::targets;
 
 /// Returns the protocol's messages and values from the golden file.
 fn core_codec() -> Seeds {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("paxos-core/tests/golden/codec.txt");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../paxos-core/tests/golden/codec.txt");
     let text = fs::read_to_string(path).expect("the golden file is there");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let entry = |line: &str| {

@@ -10,7 +10,7 @@ pub(crate) fn assert_none(faults: &[String], rule: &str) {
 
 /// Returns the workspace root.
 pub(crate) fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_owned()
 }
 
 /// Reads a file, given its path relative to the root.

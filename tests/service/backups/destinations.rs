@@ -223,6 +223,7 @@ async fn retention_spares_foreign_files_running_backups_and_the_newest_of_a_copy
 
 /// Checking the settings contacts nothing.
 #[test]
+#[cfg(feature = "s3")]
 fn invalid_backup_settings_are_refused_without_showing_the_key() {
     let valid = [
         ("PAXOS_DIR", "/var/lib/bank"),

@@ -14,6 +14,7 @@ mod programs;
 pub mod proxy;
 pub mod recordings;
 mod rng;
+mod suite;
 
 pub use crate::data::{erase_parity, should_regenerate, unpack};
 pub use crate::minio::Minio;
@@ -24,3 +25,4 @@ pub use crate::ports::{PEER_PORT_OFFSET, free_address, free_ports};
 pub use crate::process::{Process, send_signal};
 pub use crate::programs::{built, cargo_build, command, find_program, in_child_process};
 pub use crate::rng::Rng;
+pub use crate::suite::few_or_all;

@@ -1,4 +1,4 @@
-//! What the tests and tools share: child processes, polling, ports, test data and a UDP proxy.
+//! What the tests and tools share: server processes, polling, ports, test data and a UDP proxy.
 //!
 //! Signals, the browser and shell commands need Unix. A function that returns no `Result`
 //! panics on failure, which fails the calling test.
@@ -6,6 +6,7 @@
 #[cfg(unix)]
 pub mod browser;
 mod data;
+pub mod http;
 mod minio;
 mod poll;
 mod ports;
@@ -14,6 +15,7 @@ mod programs;
 pub mod proxy;
 pub mod recordings;
 mod rng;
+mod servers;
 mod suite;
 
 pub use crate::data::{erase_parity, should_regenerate, unpack};
@@ -22,7 +24,10 @@ pub use crate::poll::{
     PATIENCE, eventually, eventually_within, retry_within, until_within, wait_for, wait_for_within,
 };
 pub use crate::ports::{PEER_PORT_OFFSET, free_address, free_ports};
+#[cfg(unix)]
+pub use crate::process::full_stream;
 pub use crate::process::{Process, send_signal};
 pub use crate::programs::{built, cargo_build, command, find_program, in_child_process};
 pub use crate::rng::Rng;
+pub use crate::servers::Servers;
 pub use crate::suite::few_or_all;

@@ -1,6 +1,8 @@
 //! A child process that is killed when it is dropped.
 
 use std::fs::File;
+#[cfg(unix)]
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, ExitStatus};
 use std::{io, thread};
@@ -62,6 +64,19 @@ impl Process {
         wait_for_within(2 * PATIENCE, text, || self.output().contains(text).then_some(()));
     }
 
+    /// Returns whether a server has printed `line`, by which it says that it is ready. Panics if it
+    /// has exited.
+    pub fn is_ready(&mut self, line: &str) -> bool {
+        assert!(!self.has_exited(), "the server exited: {}", self.output());
+        self.output().contains(line)
+    }
+
+    /// Waits until the server [is ready](Self::is_ready).
+    #[track_caller]
+    pub fn wait_until_ready(&mut self, line: &str) {
+        wait_for_within(2 * PATIENCE, line, || self.is_ready(line).then_some(()));
+    }
+
     /// Sends a signal, such as `STOP`. Do not call it once the exit has been observed, because the
     /// id may then belong to another process.
     #[track_caller]
@@ -91,6 +106,13 @@ impl Process {
         assert_eq!(self.exit_status(), None, "the process exited before SIGTERM");
         self.signal("TERM");
         self.wait_for_exit()
+    }
+
+    /// Like [`Process::terminate`], and panics unless the exit code is 0.
+    #[track_caller]
+    pub fn stop(&mut self) {
+        let status = self.terminate();
+        assert!(status.success(), "the process ended with {status} after SIGTERM");
     }
 
     /// Sends SIGKILL and waits for the exit. Does nothing if the process has exited.
@@ -148,6 +170,17 @@ pub fn send_signal(id: u32, name: &str) -> Result<(), String> {
         Err(error) => error.to_string(),
     };
     Err(format!("cannot send signal {name} to process {id}: {reason}"))
+}
+
+/// Returns a stream whose buffer is full of empty lines, for a child's output, and its reading end.
+#[cfg(unix)]
+pub fn full_stream() -> (std::os::fd::OwnedFd, UnixStream) {
+    let (mut writer, reader) = UnixStream::pair().expect("a pair of sockets");
+    writer.set_nonblocking(true).expect("the socket is open");
+    assert!((0..1 << 20).any(|_| io::Write::write(&mut writer, &[b'\n'; 64]).is_err()));
+    writer.set_nonblocking(false).expect("the socket is open");
+    reader.set_read_timeout(Some(PATIENCE)).expect("the socket is open");
+    (writer.into(), reader)
 }
 
 #[cfg(test)]

@@ -5,18 +5,23 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use testkit::{PATIENCE, Process, free_address, retry_within};
+use testkit::{PATIENCE, Process, Servers, http, retry_within};
 
 const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
 
 /// The addresses of a cluster's nodes, which differ from those that a fixture has recorded.
 pub struct Cluster {
     pub peers: Vec<String>,
+    servers: Servers,
 }
 
 impl Cluster {
     pub fn new(size: usize) -> Self {
-        Self { peers: (0..size).map(|_| free_address().to_string()).collect() }
+        let servers = Servers::new(0..size);
+        Self {
+            peers: (0..size).map(|index| servers.peer_address(index).to_string()).collect(),
+            servers,
+        }
     }
 
     /// Returns the program with the settings that nodes and remote clients share.
@@ -27,8 +32,8 @@ impl Cluster {
     }
 
     pub fn start(&self, index: usize, dir: &Path) -> Node {
-        let clients = free_address();
-        let status = free_address();
+        let clients = self.servers.client_address(index);
+        let status = self.servers.status_address(index);
 
         let mut command = self.program();
         command.args(["serve", &clients.to_string()]);
@@ -48,20 +53,14 @@ pub struct Node {
 impl Node {
     /// Returns the HTTP response from the status port, or the error.
     pub fn page(&self, path: &str) -> String {
-        let fetch = || {
-            let mut stream = TcpStream::connect(self.status)?;
-            stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes())?;
-            let mut page = String::new();
-            stream.read_to_string(&mut page).map(|_| page)
-        };
-        fetch().unwrap_or_else(|error| error.to_string())
+        http::get(self.status, path).unwrap_or_else(|error| error.to_string())
     }
 
     /// Waits until the node is ready, and connects to it.
     pub fn connect(&self) -> Connection {
         let ready = retry_within(PATIENCE, || {
             let page = self.page("/readyz");
-            if page.split(' ').nth(1) == Some("200") { Ok(()) } else { Err(page) }
+            if http::status(&page) == Some(200) { Ok(()) } else { Err(page) }
         });
         ready.unwrap_or_else(|page| panic!("not ready: {page}\n{}", self.process.output()));
 
@@ -71,7 +70,7 @@ impl Node {
     }
 
     pub fn stop(mut self) {
-        assert!(self.process.terminate().success(), "{}", self.process.output());
+        self.process.stop();
     }
 }
 

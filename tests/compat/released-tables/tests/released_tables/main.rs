@@ -1,5 +1,6 @@
-//! Runs the program as processes. Frozen, like the program.
+//! Runs the program as processes, and opens the tables of releases. Frozen, like the program.
 
+mod accounts;
 mod cluster;
 mod long_key;
 mod nodes;

@@ -22,7 +22,7 @@ SERVERS = {
     "topics": ["kcat"],
     "consistent-core": [],
 }
-RELEASE = "3e67d573"
+RELEASE = "be11b91a"
 
 
 def parse_options() -> argparse.Namespace:

@@ -3,6 +3,7 @@
 //! | Request | Does |
 //! |---|---|
 //! | `SET KEY VALUE`, `DEL KEY`, `INCR KEY`, `INCRBY KEY AMOUNT` | Writes, and updates the connection's session token. |
+//! | `PANIC KEY` | Writes the key and panics. Releases from 0.1.6 on undo that, and earlier ones stop. |
 //! | `GET KEY`, `DBSIZE` | Reads linearizably. |
 //! | `KEYS FIRST END` | Lists the keys in that range. |
 //! | `HISTORY KEY` | Lists the amounts that were added, newest first. |
@@ -86,6 +87,7 @@ impl Client {
                 self.write(Command::Add { key, amount: amount.parse()? }).await
             }
             ["ADDSAMPLES"] => self.write(Command::AddSamples).await,
+            ["PANIC", _] => self.write(Command::Panic { key }).await,
 
             ["GET", _] => self.read(move |view| bulk(view.get(VALUES, &key))).await,
             ["DBSIZE"] => self.read(|view| format!(":{}", view.len(VALUES))).await,

@@ -30,6 +30,7 @@ pub enum Command {
     Remove { key: String },
     Add { key: String, amount: i64 },
     AddSamples,
+    Panic { key: String },
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -56,6 +57,10 @@ impl TableApp for Store {
                 for (position, sample) in samples().iter().enumerate() {
                     tx.insert(SAMPLES, sample, &position);
                 }
+            }
+            Command::Panic { key } => {
+                tx.insert(VALUES, &key, &"not undone".to_owned());
+                panic!("the client asked for it");
             }
         }
         Ok(None)

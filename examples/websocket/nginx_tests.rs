@@ -12,10 +12,7 @@ use paxos::operations::admin::{Answer, Request};
 use paxos::service::{OperationError, RemoteAdmin};
 use paxos::types::request::{RequestNumber, SessionRequest};
 use paxos::{AppClient, Secret, Settings};
-use tempfile::TempDir;
-use testkit::{Process, eventually, find_program, free_address};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use testkit::{Process, Servers, eventually, find_program, http};
 
 use crate::carrier::WebSockets;
 use crate::{Counter, health};
@@ -31,46 +28,46 @@ fn node_process() -> ExitCode {
 }
 
 struct Cluster {
-    scratch: TempDir,
+    nodes: Servers,
     /// The addresses of nginx. Nodes and clients dial only these.
     public: [String; 3],
-    private: [String; 3],
 }
 
 impl Cluster {
     fn new() -> Self {
-        let addresses = || [(); 3].map(|()| free_address().to_string());
-        Self { scratch: TempDir::new().unwrap(), public: addresses(), private: addresses() }
+        let nodes = Servers::new(0..3);
+        Self { public: [0, 1, 2].map(|index| nodes.client_address(index).to_string()), nodes }
     }
 
     fn start_nginx(&self) -> Process {
         let mut config = include_str!("nginx.conf").to_owned();
         for index in 0..3 {
+            let private = self.nodes.peer_address(index).to_string();
             config = config
                 .replace(&format!("127.0.0.1:808{}", index + 1), &self.public[index])
-                .replace(&format!("127.0.0.1:908{}", index + 1), &self.private[index]);
+                .replace(&format!("127.0.0.1:908{}", index + 1), &private);
         }
-        let path = self.scratch.path().join("nginx.conf");
+        let path = self.nodes.root().join("nginx.conf");
         fs::write(&path, config).unwrap();
 
         // On Debian, only root has /usr/sbin on its path.
         let mut nginx = testkit::command(find_program("NGINX", &["nginx", "/usr/sbin/nginx"]));
-        nginx.arg("-p").arg(self.scratch.path()).arg("-c").arg(path);
+        nginx.arg("-p").arg(self.nodes.root()).arg("-c").arg(path);
         // A single process keeps its user, and leaves no worker behind when it is killed.
         Process::spawn(nginx.args(["-e", "stderr", "-g", "master_process off;"]))
     }
 
-    fn start_node(&self, index: usize, dir: &str) -> Process {
-        Process::spawn(
-            testkit::command(env::current_exe().unwrap())
-                .args(["--ignored", "--exact", "nginx_tests::node_process"])
-                .env(IS_NODE, "1")
-                .env("PAXOS_DIR", self.scratch.path().join(dir))
-                .env("PAXOS_PEERS", self.public.join(","))
-                .env("PAXOS_LISTEN", &self.private[index])
-                .env("PAXOS_ADVERTISE", &self.public[index])
-                .env("PAXOS_SECRET", SECRET),
-        )
+    fn start_node(&mut self, index: usize) {
+        let mut command = testkit::command(env::current_exe().unwrap());
+        command
+            .args(["--ignored", "--exact", "nginx_tests::node_process"])
+            .env(IS_NODE, "1")
+            .env("PAXOS_DIR", self.nodes.dir(index))
+            .env("PAXOS_PEERS", self.public.join(","))
+            .env("PAXOS_LISTEN", self.nodes.peer_address(index).to_string())
+            .env("PAXOS_ADVERTISE", &self.public[index])
+            .env("PAXOS_SECRET", SECRET);
+        self.nodes.start(index, &mut command);
     }
 
     fn remote_settings(&self, secret: Secret) -> Settings {
@@ -87,8 +84,7 @@ impl Cluster {
                 health(admin, address).await.ok()?.ready.then_some(())
             })
             .await;
-            let body =
-                eventually("the counter", async || get(address, "/counter", 200).await).await;
+            let body = eventually("the counter", async || get(address, "/counter", 200)).await;
             assert_eq!(body, count.to_string());
         }
     }
@@ -108,12 +104,8 @@ impl Cluster {
 }
 
 /// Returns the body of the response, if that has this status.
-async fn get(address: &str, path: &str, status: u16) -> Option<String> {
-    let mut stream = TcpStream::connect(address).await.ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.ok()?;
-
+fn get(address: &str, path: &str, status: u16) -> Option<String> {
+    let response = http::get(address.parse().unwrap(), path).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with(&format!("HTTP/1.1 {status} ")).then(|| body.to_owned())
 }
@@ -121,9 +113,9 @@ async fn get(address: &str, path: &str, status: u16) -> Option<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "external: needs nginx"]
 async fn nodes_clients_and_admins_share_the_http_port_behind_nginx() {
-    let cluster = Cluster::new();
+    let mut cluster = Cluster::new();
     let mut nginx = cluster.start_nginx();
-    let mut nodes = [0, 1, 2].map(|index| cluster.start_node(index, &index.to_string()));
+    (0..3).for_each(|index| cluster.start_node(index));
     let settings = cluster.remote_settings(SECRET.parse().unwrap());
     let admin = RemoteAdmin::new(settings.clone()).await.unwrap();
     cluster.expect_count(&admin, 0).await;
@@ -143,7 +135,7 @@ async fn nodes_clients_and_admins_share_the_http_port_behind_nginx() {
     count_to(1).await;
 
     // The route needs a WebSocket handshake, and then the cluster's secret.
-    assert!(get(&cluster.public[0], "/paxos", 400).await.is_some());
+    assert!(get(&cluster.public[0], "/paxos", 400).is_some());
     let stranger = RemoteAdmin::new(cluster.remote_settings(Secret::generate())).await.unwrap();
     eventually("a refusal", async || {
         let error = stranger.send(&cluster.public[0], &Request::Health).await.unwrap_err();
@@ -159,12 +151,10 @@ async fn nodes_clients_and_admins_share_the_http_port_behind_nginx() {
 
     // The leader dies, and returns with an empty directory.
     let leader = eventually("a leader", async || cluster.leader(&admin).await).await;
-    nodes[leader].kill();
+    cluster.nodes.wipe(leader);
     count_to(3).await;
-    nodes[leader] = cluster.start_node(leader, "empty");
+    cluster.start_node(leader);
     cluster.expect_count(&admin, 3).await;
 
-    for node in &mut nodes {
-        assert!(node.terminate().success(), "{}", node.output());
-    }
+    (0..3).for_each(|index| cluster.nodes[index].stop());
 }

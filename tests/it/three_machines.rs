@@ -2,29 +2,26 @@
 
 use std::fs;
 
-use testkit::{Process, built, free_address, wait_for};
+use testkit::{Process, Servers, built, wait_for};
 
 #[test]
 fn three_processes_share_one_counter() {
     let program = built(&["three_machines"]).join("three_machines");
-    let scratch = tempfile::tempdir().unwrap();
-    let machine = |id: u16| scratch.path().join(id.to_string());
-    let command = |id: u16, second: &str| {
+    let mut machines: Servers = Servers::new(1..4);
+    let command = |machines: &Servers, id: usize, second: &str| {
         let mut command = testkit::command(&program);
-        command.args([&id.to_string(), second]).current_dir(machine(id));
+        command.args([&id.to_string(), second]).current_dir(machines.dir(id));
         command
     };
-    let addresses = [(); 3].map(|()| free_address().to_string());
-    let lines = (1..).zip(&addresses).map(|(id, address)| {
-        fs::create_dir(machine(id)).unwrap();
-        String::from_utf8(command(id, address).output().unwrap().stdout).unwrap()
+    let lines = [1, 2, 3].map(|id| {
+        fs::create_dir(machines.dir(id)).unwrap();
+        command(&machines, id, &machines.peer_address(id).to_string()).output().unwrap().stdout
     });
-    let members: String = lines.collect();
-    let start = |id: u16| {
-        fs::write(machine(id).join("members"), &members).unwrap();
-        Process::spawn(&mut command(id, "members"))
-    };
-    let processes = [1, 2, 3].map(start);
+    for id in 1..=3 {
+        fs::write(machines.dir(id).join("members"), lines.concat()).unwrap();
+        machines.start(id, &mut command(&machines, id, "members"));
+    }
+
     let counted = |process: &Process| {
         let text = process.output();
         let last = text.lines().rev().find_map(|line| line.split_once(" counted "));
@@ -32,7 +29,7 @@ fn three_processes_share_one_counter() {
     };
     // A count above any one process's own increments shows that the state is shared.
     wait_for("a common count", || {
-        let counts = processes.each_ref().map(counted);
+        let counts = [1, 2, 3].map(|id| counted(&machines[id]));
         counts.iter().all(|count| count.is_some_and(|count| count >= 6)).then_some(())
     });
 }

@@ -14,7 +14,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use testkit::proxy::Proxy;
-use testkit::{Process, retry_within, send_signal};
+use testkit::{Servers, retry_within};
 
 use crate::capabilities::{Capabilities, STRACE};
 use crate::info::Info;
@@ -29,8 +29,6 @@ const INFO_TRIES: u32 = 10;
 const NO_SPACE: &str = "No space left on device (os error 28)";
 /// The amount of output shown for a replica that exited.
 const TAIL_BYTES: u64 = 2_000;
-/// The maximum amount of output searched for panics.
-const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// A system call fault injected with strace.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -43,7 +41,6 @@ pub(crate) struct Injection {
 
 #[derive(Debug)]
 struct Running {
-    child: Process,
     injection: Option<Injection>,
     paused: bool,
     /// Started on a full disk, where it cannot even persist its new incarnation.
@@ -71,6 +68,7 @@ pub(crate) struct Cluster {
     kv: PathBuf,
     secret: String,
     nodes: Vec<Node>,
+    servers: Servers,
     pub(crate) proxy: Proxy,
     capabilities: Capabilities,
     small_disk: Option<SmallDisk>,
@@ -81,10 +79,12 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates the cluster without starting any replica.
     pub(crate) fn new(layout: Layout, kv: &Path, capabilities: &Capabilities) -> Self {
-        let nodes = layout.homes.into_iter().map(|home| Node { home, running: None }).collect();
+        let nodes: Vec<_> =
+            layout.homes.into_iter().map(|home| Node { home, running: None }).collect();
         Self {
             kv: kv.to_owned(),
             secret: paxos::Secret::generate_text(),
+            servers: Servers::new(0..nodes.len()),
             nodes,
             proxy: layout.proxy,
             capabilities: capabilities.clone(),
@@ -123,13 +123,14 @@ impl Cluster {
         let mut command = testkit::command(&words[0]);
         command.args(&words[1..]).envs(std::env::var_os("KV_LOG").map(|level| ("KV_LOG", level)));
         command.env("PAXOS_SECRET", &self.secret);
-        let child = Process::spawn_logged(&mut command, &node.home.output).map_err(failed)?;
-        node.running = Some(Running { child, injection, paused: false, disk_full });
+        self.servers.start_logged(at, &mut command, &node.home.output).map_err(failed)?;
+        node.running = Some(Running { injection, paused: false, disk_full });
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, at: usize) {
+        self.servers.kill(at);
         self.nodes[at].running = None;
     }
 
@@ -149,7 +150,7 @@ impl Cluster {
         };
         running.paused = paused;
         // The child has not been reaped, so its pid cannot have been reused.
-        send_signal(running.child.id(), signal)
+        self.servers.try_signal(at, signal)
     }
 
     /// Makes the kernel drop `permille` of the packets in one direction.
@@ -184,15 +185,15 @@ impl Cluster {
     /// Returns the replicas that exited by themselves since the last call.
     pub(crate) fn ends(&mut self) -> Vec<Exit> {
         let mut ends = Vec::new();
-        for (at, node) in self.nodes.iter_mut().enumerate() {
-            let Some(running) = &mut node.running else { continue };
-            if let Some(status) = running.child.exit_status() {
+        for (at, status) in self.servers.exits() {
+            self.servers.remove(at);
+            let node = &mut self.nodes[at];
+            if let Some(running) = node.running.take() {
                 let injection = running.injection.as_ref();
                 let text = exit_text(at, status, &node.home.output);
                 let refused = running.disk_full && text.ends_with(NO_SPACE);
                 let struck = injection.is_some_and(|injection| injection.fatal);
                 let expected = (struck || refused) && status.code() == Some(1);
-                node.running = None;
                 ends.push(Exit { node: at, expected, text });
             }
         }
@@ -235,18 +236,8 @@ impl Cluster {
 
     /// Returns the panic lines in the replicas' output.
     pub(crate) fn panics(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        for (at, node) in self.nodes.iter().enumerate() {
-            let mut text = Vec::new();
-            if let Ok(file) = File::open(&node.home.output) {
-                // After a read error, search the part that was read.
-                let _read = file.take(OUTPUT_BYTES_MAX).read_to_end(&mut text);
-            }
-            let text = String::from_utf8_lossy(&text);
-            let lines = text.lines().filter(|line| line.contains("panicked at"));
-            found.extend(lines.map(|line| format!("replica {}: {line}", at + 1)));
-        }
-        found
+        let panics = self.servers.panics().into_iter();
+        panics.map(|(at, line)| format!("replica {}: {line}", at + 1)).collect()
     }
 
     /// Fills the small file system.

@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use testkit::{PATIENCE, Process, find_program, free_ports, wait_for, wait_for_within};
+use testkit::{PATIENCE, Process, Servers, find_program, free_ports, wait_for, wait_for_within};
 
 const MEMBERS: u16 = 3;
 
@@ -23,19 +23,17 @@ fn etcdctl() -> Command {
 }
 
 struct Cluster {
-    members: Vec<Option<Process>>,
-    port: u16,
-    dir: tempfile::TempDir,
+    members: Servers<u16>,
 }
 
 impl Cluster {
     fn start() -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
-        let core = dir.path().join("core");
-        let laid =
-            Self::program().arg("init").arg(&core).args(["--port", &port.to_string()]).output();
+        let members = Servers::new(0..MEMBERS);
+        let port = members.client_address(0).port().to_string();
+        let core = members.root().join("core");
+        let laid = Self::program().arg("init").arg(core).args(["--port", &port]).output();
         assert!(laid.unwrap().status.success());
-        let mut cluster = Self { members: (0..MEMBERS).map(|_| None).collect(), port, dir };
+        let mut cluster = Self { members };
         (0..MEMBERS).for_each(|at| cluster.raise(at));
         cluster.await_leader();
         cluster
@@ -46,22 +44,17 @@ impl Cluster {
     }
 
     fn home(&self, at: u16) -> PathBuf {
-        self.dir.path().join("core").join((at + 1).to_string())
+        self.members.root().join("core").join((at + 1).to_string())
     }
 
     fn raise(&mut self, at: u16) {
         let mut member = Self::program();
         member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error");
-        self.members[usize::from(at)] = Some(Process::spawn(&mut member));
-    }
-
-    /// Kills a member with SIGKILL.
-    fn kill(&mut self, at: u16) {
-        self.members[usize::from(at)] = None;
+        self.members.start(at, &mut member);
     }
 
     fn endpoint(&self, at: u16) -> String {
-        format!("127.0.0.1:{}", self.port + at)
+        self.members.client_address(at).to_string()
     }
 
     fn endpoints(&self) -> String {
@@ -89,7 +82,7 @@ impl Cluster {
 
     fn await_leader(&self) -> u16 {
         wait_for("a leader", || {
-            for at in (0..MEMBERS).filter(|at| self.members[usize::from(*at)].is_some()) {
+            for at in self.members.started() {
                 let mut command = etcdctl();
                 command.args([
                     "--endpoints",
@@ -134,7 +127,7 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
     for number in 0..PUTS {
         if number == PUTS / 3 || number == 2 * PUTS / 3 {
             let leader = cluster.await_leader();
-            cluster.kill(leader);
+            cluster.members.kill(leader);
             cluster.await_leader();
             cluster.raise(leader);
         }
@@ -244,7 +237,7 @@ fn killing_the_leader_does_not_shorten_a_lease() {
     let leader = cluster.await_leader();
     // Timed from the kill: on a busy machine the test sees the next leader long after it is elected.
     let killed = Instant::now();
-    cluster.kill(leader);
+    cluster.members.kill(leader);
     cluster.await_leader();
     cluster.raise(leader);
     wait_for_within(ttl + PATIENCE, "the expiry", || {
@@ -276,8 +269,8 @@ fn minority_fails_writes_and_serves_serializable_reads() {
             cluster.say(&["--endpoints", &cluster.endpoint(0), "get", "k", "--consistency=s"]);
         (!entry.is_empty()).then_some(())
     });
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.members.kill(1);
+    cluster.members.kill(2);
     let at_first = cluster.endpoint(0);
     let put = cluster.run(&["--endpoints", &at_first, "put", "k", "w"]);
     let words = String::from_utf8_lossy(&put.stderr).into_owned();
@@ -314,8 +307,8 @@ fn lock_is_exclusive_under_faults() {
     const CONTENDERS: usize = 4;
     const EACH: usize = 50;
     let mut cluster = Cluster::start();
-    let held = cluster.dir.path().join("held");
-    let alone = cluster.dir.path().join("alone");
+    let held = cluster.members.root().join("held");
+    let alone = cluster.members.root().join("alone");
     let steps = format!("mkdir {0} && sleep 0.05 && rmdir {0}", held.display());
     std::fs::write(&alone, steps).unwrap();
     let lock = || {
@@ -345,11 +338,11 @@ fn lock_is_exclusive_under_faults() {
     while !contenders.iter().all(thread::JoinHandle::is_finished) {
         let leader = cluster.await_leader();
         if faults % 2 == 0 {
-            cluster.kill(leader);
+            cluster.members.kill(leader);
             cluster.await_leader();
             cluster.raise(leader);
         } else {
-            let member = cluster.members[usize::from(leader)].as_ref().unwrap();
+            let member = &cluster.members[leader];
             member.signal("STOP");
             thread::sleep(Duration::from_secs(2));
             member.signal("CONT");

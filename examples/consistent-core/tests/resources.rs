@@ -2,37 +2,34 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 use etcd_api::client::Client;
-use testkit::{PATIENCE, Process, eventually, free_ports};
+use testkit::{PATIENCE, Servers, eventually, full_stream, http};
 use tonic::Code;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_consistent-core");
 
 /// A cluster of one member with a limit of 128 open files. Killed when dropped.
 struct Member {
-    process: Process,
+    servers: Servers,
     address: String,
-    _dir: tempfile::TempDir,
 }
 
 impl Member {
     fn start(output: impl Fn() -> Stdio) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let port = free_ports(1);
-        let home = dir.path().join("core");
+        let mut servers = Servers::new(1..2);
+        let port = servers.client_address(1).port();
+        let home = servers.root().join("core");
         let mut init = testkit::command(PROGRAM);
         init.arg("init").arg(&home).args(["--replicas", "1", "--port", &port.to_string()]);
         assert!(init.output().unwrap().status.success());
         let mut serve = testkit::command("sh");
         serve.args(["-c", "ulimit -n 128 && exec \"$0\" serve \"$1\"", PROGRAM]);
         let child = serve.arg(home.join("1")).stdout(output()).stderr(output()).spawn().unwrap();
-        Self { process: child.into(), address: format!("127.0.0.1:{port}"), _dir: dir }
+        servers.insert(1, child.into());
+        Self { servers, address: format!("127.0.0.1:{port}") }
     }
 
     /// Returns a new connection that has written a key.
@@ -43,15 +40,11 @@ impl Member {
         })
         .await
     }
-
-    fn terminate(mut self) {
-        assert!(self.process.terminate().success());
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
-    let member = Member::start(Stdio::null);
+    let mut member = Member::start(Stdio::null);
     let writer = member.writer().await;
     let idle: Vec<_> = (0..130).map(|_| TcpStream::connect(&member.address).unwrap()).collect();
     // During a burst of refusals, further connections are closed without a reason.
@@ -61,10 +54,8 @@ async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
     });
     assert_eq!(status.await.code(), Code::Unavailable);
     eventually("a refusal over HTTP", async || {
-        let (mut socket, mut page) = (TcpStream::connect(&member.address).ok()?, String::new());
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
-        socket.read_to_string(&mut page).ok()?;
+        let request = "GET /health HTTP/1.1\r\nHost: x\r\n\r\n";
+        let page = http::exchange(member.servers.client_address(1), request, PATIENCE).ok()?;
         page.starts_with("HTTP/1.1 503").then_some(())
     })
     .await;
@@ -74,16 +65,13 @@ async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
     }
     drop(idle);
     member.writer().await;
-    member.terminate();
+    member.servers[1].stop();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_output_blocks_neither_serving_nor_exit() {
-    let (mut stream, _reader) = UnixStream::pair().unwrap();
-    stream.set_nonblocking(true).unwrap();
-    assert!((0..1 << 20).any(|_| stream.write(&[b'\n'; 64]).is_err()));
-    stream.set_nonblocking(false).unwrap();
-    let member = Member::start(|| OwnedFd::from(stream.try_clone().unwrap()).into());
+    let (stream, _reader) = full_stream();
+    let mut member = Member::start(|| stream.try_clone().unwrap().into());
     member.writer().await;
-    member.terminate();
+    member.servers[1].stop();
 }

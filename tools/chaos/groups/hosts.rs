@@ -1,6 +1,5 @@
 //! Starts, signals and queries the host processes.
 
-use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -9,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use testkit::proxy::Proxy;
-use testkit::{Process, Rng, send_signal};
+use testkit::{Rng, Servers};
 
 use super::server;
 use crate::guard::{Guard, Resource};
@@ -56,7 +55,7 @@ pub(super) struct Hosts<'run> {
     /// Settings beyond the addresses, as environment variables.
     settings: &'static [(&'static str, &'static str)],
     pub(super) proxy: Option<Proxy>,
-    children: [Option<Process>; HOSTS],
+    pub(super) servers: Servers,
     pub(super) interrupted: &'run AtomicBool,
 }
 
@@ -83,7 +82,7 @@ impl<'run> Hosts<'run> {
             secret: [(); 4].map(|()| format!("{:016x}", rng.next_u64())).concat(),
             settings,
             proxy,
-            children: Default::default(),
+            servers: Servers::new(0..HOSTS),
             interrupted,
         };
         (0..HOSTS).try_for_each(|at| hosts.restart(at))?;
@@ -96,7 +95,7 @@ impl<'run> Hosts<'run> {
 
     /// Starts a host, unless it is running.
     pub(super) fn restart(&mut self, at: usize) -> Result<(), String> {
-        if self.children[at].is_some() {
+        if self.servers.is_started(at) {
             return Ok(());
         }
         let failed = |error: io::Error| format!("cannot start host {}: {error}", at + 1);
@@ -111,46 +110,27 @@ impl<'run> Hosts<'run> {
             .env("PAXOS_LISTEN", self.listens[at].to_string())
             .env("PAXOS_SECRET", &self.secret)
             .envs(self.settings.iter().copied());
-        let child = Process::spawn_logged(&mut command, &self.log(at));
-        self.children[at] = Some(child.map_err(failed)?);
-        Ok(())
+        self.servers.start_logged(at, &mut command, &self.log(at)).map_err(failed)
     }
 
     pub(super) fn pid(&self, at: usize) -> Option<u32> {
-        self.children[at].as_ref().map(Process::id)
-    }
-
-    /// Sends SIGKILL and waits for the exit.
-    pub(super) fn kill(&mut self, at: usize) {
-        self.children[at] = None;
-    }
-
-    pub(super) fn signal(&self, at: usize, signal: &str) -> Result<(), String> {
-        // The child has not been reaped, so its pid cannot have been reused.
-        self.pid(at).map_or(Ok(()), |pid| send_signal(pid, signal))
+        self.servers.is_started(at).then(|| self.servers[at].id())
     }
 
     /// Describes each host that has exited by itself since the last call.
     pub(super) fn exits(&mut self) -> Vec<String> {
         let mut exits = Vec::new();
-        for at in 0..HOSTS {
-            if let Some(status) = self.children[at].as_mut().and_then(Process::exit_status) {
-                self.children[at] = None;
-                exits.push(format!(
-                    "host {} exited ({status}); see {}",
-                    at + 1,
-                    self.log(at).display()
-                ));
-            }
+        for (at, status) in self.servers.exits() {
+            self.servers.remove(at);
+            let log = self.log(at);
+            exits.push(format!("host {} exited ({status}); see {}", at + 1, log.display()));
         }
         exits
     }
 
     /// Returns the panic lines in the hosts' output.
     pub(super) fn panics(&self) -> Vec<String> {
-        let logs = (0..HOSTS).map(|at| fs::read_to_string(self.log(at)).unwrap_or_default());
-        let logs = logs.collect::<String>();
-        logs.lines().filter(|line| line.contains("panicked at")).map(str::to_owned).collect()
+        self.servers.panics().into_iter().map(|(_, line)| line).collect()
     }
 
     /// Returns a host's status, or all zeros if it does not answer.
@@ -182,7 +162,7 @@ impl<'run> Hosts<'run> {
     pub(super) fn wait(&self, what: &str, holds: impl Fn(&[Status]) -> bool) -> Result<(), String> {
         let begin = Instant::now();
         loop {
-            let running = (0..HOSTS).filter(|at| self.children[*at].is_some());
+            let running = self.servers.started().into_iter();
             let statuses: Vec<_> = running.map(|at| self.status(at)).collect();
             if holds(&statuses) {
                 return Ok(());

@@ -64,7 +64,7 @@ pub(super) fn run(mut hosts: Hosts<'_>, groups: usize) -> Result<(), String> {
     observe_idle(&hosts, &empty, groups)?;
 
     let begin = Instant::now();
-    hosts.kill(HOSTS - 1);
+    hosts.servers.kill(HOSTS - 1);
     hosts.wait("leaders", |all| leaders(all) >= groups)?;
     time("all led after kill -9 of a host", begin);
     hosts.wait_for_quiescence(groups)?;
@@ -80,9 +80,9 @@ pub(super) fn run(mut hosts: Hosts<'_>, groups: usize) -> Result<(), String> {
     time(&format!("leaders per host are {leading:?}"), begin);
 
     // The end of every liveness epoch wakes all groups, which must not end the next epoch too.
-    (0..HOSTS).try_for_each(|at| hosts.signal(at, "STOP"))?;
+    (0..HOSTS).try_for_each(|at| hosts.servers.try_signal(at, "STOP"))?;
     thread::sleep(Duration::from_secs(1));
-    (0..HOSTS).try_for_each(|at| hosts.signal(at, "CONT"))?;
+    (0..HOSTS).try_for_each(|at| hosts.servers.try_signal(at, "CONT"))?;
     let begin = Instant::now();
     thread::sleep(Duration::from_secs(1));
     hosts.wait_for_quiescence(groups)?;

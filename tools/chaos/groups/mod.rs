@@ -154,9 +154,9 @@ fn inject(
         let start = load.now();
         let proxy = hosts.proxy.as_ref().expect("the faults have a proxy");
         match fault {
-            Fault::Kill => hosts.kill(at),
-            Fault::KillAll => (0..HOSTS).for_each(|at| hosts.kill(at)),
-            Fault::Pause => hosts.signal(at, "STOP")?,
+            Fault::Kill => hosts.servers.kill(at),
+            Fault::KillAll => hosts.servers.kill_all(),
+            Fault::Pause => hosts.servers.try_signal(at, "STOP")?,
             Fault::Loss => edges(HOSTS).for_each(|edge| proxy.change(edge, |rule| rule.loss = 200)),
             Fault::Partition(shape) => {
                 for edge in cuts(shape, HOSTS, at, &mut rng) {
@@ -167,7 +167,7 @@ fn inject(
         wait(&mut rng);
         episodes.succeeded += load.take_succeeded_since(start);
         hosts.proxy.iter().for_each(testkit::proxy::Proxy::heal);
-        hosts.signal(at, "CONT")?;
+        hosts.servers.try_signal(at, "CONT")?;
         (0..HOSTS).try_for_each(|at| hosts.restart(at))?;
         wait(&mut rng);
     }

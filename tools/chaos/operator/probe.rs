@@ -1,12 +1,11 @@
 //! Observes one server from outside: its readiness, and whether it answers.
 
-use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use resp_client::{Client, Reply};
 
@@ -37,14 +36,8 @@ fn markers() -> impl Iterator<Item = String> {
 }
 
 fn get_readyz(address: SocketAddr) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
-    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response)
+    testkit::http::exchange(address, &request, PROBE_TIMEOUT)
 }
 
 impl Probe {

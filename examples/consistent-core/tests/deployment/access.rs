@@ -47,7 +47,7 @@ fn tls_versions_cipher_suites_revocations_and_names_are_enforced() {
         params.signed_by(&key, &authority).unwrap()
     };
 
-    let write = |name, pem| fs::write(cluster.dir.path().join(name), pem).unwrap();
+    let write = |name, pem| fs::write(cluster.members.root().join(name), pem).unwrap();
     write("ca", authority.pem());
     write("crt", certify("server", 1).pem());
     write("key", key.serialize_pem());
@@ -107,6 +107,6 @@ fn http_is_limited_to_its_port_hosts_and_origins_and_the_gateway_can_be_off() {
     assert!(response(0, "GET /version", "a", "page").contains(" 404 "));
     assert!(response(1, "POST /v3/kv/range", "a", "page").contains(" 404 "));
 
-    let log = || fs::read_to_string(cluster.dir.path().join("log")).unwrap();
+    let log = || fs::read_to_string(cluster.members.root().join("log")).unwrap();
     testkit::wait_for("a log line", || log().find("--max-wals has no effect"));
 }

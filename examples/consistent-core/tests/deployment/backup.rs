@@ -45,17 +45,17 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     let lease = fill(&cluster);
     let (revision, keys) = contents(&cluster, 0);
     cluster.ctl(0, "snapshot save saved").unwrap();
-    cluster.members[0] = None;
+    cluster.members.kill(0);
     let (log, export) = (cluster.dir().join("m0/replica/data"), cluster.dir().join("exported"));
     assert!(cluster.restore("saved").unwrap_err().contains("holds a member"));
     cluster.start(0, 1, "new");
     assert_eq!(contents(&cluster, 0), (revision, keys.clone()));
     // The log records that a write is committed only with a later one.
     cluster.ctl(0, "lease grant 3600").unwrap();
-    cluster.members[0] = None;
+    cluster.members.kill(0);
     paxos::operations::backup::export_stopped(log, export).unwrap();
 
-    cluster.wipe(0);
+    cluster.members.wipe(0);
     let saved = fs::read(cluster.dir().join("saved")).unwrap();
     fs::write(cluster.dir().join("short"), &saved[..saved.len() - 1]).unwrap();
     assert!(cluster.restore("short").unwrap_err().contains("truncated"));
@@ -65,7 +65,7 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     assert_eq!(cluster.ctl(2, "get a --rev=2").unwrap(), "a\n1\n");
     assert_revoking_deletes_its_key(&cluster, &lease);
 
-    (0..3).for_each(|at| cluster.wipe(at));
+    (0..3).for_each(|at| cluster.members.wipe(at));
     cluster.restore("exported --bump-revision=1000").unwrap();
     cluster.start(0, 1, "new");
     assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
@@ -83,7 +83,7 @@ fn scheduled_backup_in_a_bucket_restores_a_wiped_cluster() {
     let lease = fill(&cluster);
     let (revision, keys) = contents(&cluster, 0);
 
-    cluster.members[0] = None;
+    cluster.members.kill(0);
     cluster.variables =
         minio.variables().into_iter().map(|(name, value)| (name, &*value.leak())).collect();
     cluster.start(0, 1, "new");
@@ -93,7 +93,7 @@ fn scheduled_backup_in_a_bucket_restores_a_wiped_cluster() {
         ensure(size.is_some_and(|size| size != "0"), size)
     });
     cluster.variables.clear();
-    cluster.wipe(0);
+    cluster.members.wipe(0);
 
     // As `paxosctl restore` does it, and on another member than the one that had id 1.
     let options = Settings::default().with_vars(minio.variables()).unwrap().backup;
@@ -107,7 +107,7 @@ fn scheduled_backup_in_a_bucket_restores_a_wiped_cluster() {
     cluster.start_all();
     assert_eq!(contents(&cluster, 2), (revision, keys.clone()));
 
-    (0..3).for_each(|at| cluster.wipe(at));
+    (0..3).for_each(|at| cluster.members.wipe(at));
     let mut restore = command(CORE, cluster.dir());
     restore.args(["restore", Minio::URL, "--data-dir=m0", "--bump-revision=1000"]);
     restore.arg(format!("--initial-advertise-peer-urls={}", cluster.peer_url(0)));
@@ -160,7 +160,7 @@ fn member_restarted_before_it_has_any_state_serves_no_clients() {
     cluster.wait_for_voters(1);
     cluster.ctl(0, &format!("put large {}", "x".repeat(100_000))).unwrap();
     cluster.ctl(0, "snapshot save saved").unwrap();
-    cluster.wipe(0);
+    cluster.members.wipe(0);
     cluster.restore("saved").unwrap();
     // The restored state is in a snapshot, which now takes minutes to send.
     cluster.variables = vec![
@@ -169,16 +169,16 @@ fn member_restarted_before_it_has_any_state_serves_no_clients() {
     ];
     cluster.start(0, 1, "new");
     cluster.start(1, 2, "existing");
-    cluster.member(1).wait_for_output("joined cluster");
-    cluster.members = [None, None, None];
+    cluster.members[1].wait_for_output("joined cluster");
+    cluster.members.kill_all();
 
     cluster.variables.clear();
     cluster.start(1, 2, "existing");
-    cluster.member(1).wait_for_output("has no state to serve yet");
+    cluster.members[1].wait_for_output("has no state to serve yet");
     let address = cluster.client_url(1).replace("https://", "");
     TcpStream::connect(address).unwrap_err();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(2);
     assert_eq!(cluster.ctl(1, "get large --keys-only --consistency=s").unwrap().trim(), "large");
-    assert!(!cluster.member(0).output().contains("new, empty cluster"));
+    assert!(!cluster.members[0].output().contains("new, empty cluster"));
 }

@@ -1,16 +1,13 @@
 //! Up to three members on loopback, configured as kubeadm does it, and `etcdctl` for them.
 
-use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::{Process, find_program, free_ports};
+use testkit::{Process, Servers, find_program, http};
 
 use crate::pki;
-use crate::process::{command, ensure, output, until};
+use crate::process::{PATIENCE, command, ensure, output, until};
 
 pub(crate) const CORE: &str = env!("CARGO_BIN_EXE_consistent-core");
 /// The flags with which `etcdctl` and `consistent-core import` authenticate.
@@ -22,42 +19,40 @@ const SERVER_TLS: &str = "--cert-file=pki/etcd/server.crt --key-file=pki/etcd/se
     --peer-client-cert-auth=true --peer-trusted-ca-file=pki/etcd/ca.crt";
 
 pub(crate) struct Cluster {
-    pub(crate) members: [Option<Process>; 3],
+    /// The numbers above 2 only provide spare addresses.
+    pub(crate) members: Servers<u16>,
     /// Flags that come before each member's own, which override them.
     pub(crate) flags: Vec<String>,
     /// The environment of the members.
     pub(crate) variables: Vec<(&'static str, &'static str)>,
-    port: u16,
     etcdctl: PathBuf,
-    dir: tempfile::TempDir,
 }
 
 impl Cluster {
     /// Returns a cluster with no running members.
     pub(crate) fn new() -> Self {
         let etcdctl = find_program("ETCDCTL", &["etcdctl"]);
-        let dir = tempfile::tempdir().unwrap();
-        pki::generate(&dir.path().join("pki/etcd"));
+        let members = Servers::new(0..8).with_dir_prefix("m");
+        pki::generate(&members.root().join("pki/etcd"));
         let flags = SERVER_TLS.split_whitespace().map(ToOwned::to_owned).collect();
-        let (variables, port) = (Vec::new(), free_ports(8));
-        Self { members: [None, None, None], flags, variables, port, etcdctl, dir }
+        Self { members, flags, variables: Vec::new(), etcdctl }
     }
 
     pub(crate) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.members.root()
     }
 
     pub(crate) fn client_url(&self, at: u16) -> String {
-        format!("https://127.0.0.1:{}", self.port + at)
+        format!("https://{}", self.members.client_address(at))
     }
 
     pub(crate) fn peer_url(&self, at: u16) -> String {
-        format!("https://127.0.0.1:{}", self.port + 100 + at)
+        format!("https://{}", self.members.peer_address(at))
     }
 
     /// Returns a TCP port that no member uses.
     pub(crate) fn spare_port(&self) -> u16 {
-        self.port + 7
+        self.members.client_address(7).port()
     }
 
     /// Runs `consistent-core` with these arguments.
@@ -72,14 +67,14 @@ impl Cluster {
         let line = format!(
             "--name=m{at} --data-dir=m{at} --listen-client-urls={client} \
              --advertise-client-urls={client} --listen-peer-urls={peer} \
-             --initial-advertise-peer-urls={peer} --listen-metrics-urls=http://127.0.0.1:{} \
+             --initial-advertise-peer-urls={peer} --listen-metrics-urls=http://{} \
              --initial-cluster={} --initial-cluster-state={state}",
-            self.port + 3 + at,
+            self.members.status_address(at),
             listed.join(",")
         );
         let mut core = command(CORE, self.dir());
         core.envs(self.variables.clone()).args(&self.flags).args(line.split_whitespace());
-        self.members[usize::from(at)] = Some(Process::spawn(&mut core));
+        self.members.start(at, &mut core);
     }
 
     /// Starts all three members with the same list, and waits until they vote.
@@ -90,7 +85,8 @@ impl Cluster {
 
     /// Starts a real etcd at the client URL of member 0.
     pub(crate) fn start_etcd(&self, etcd: &Path) -> Process {
-        let (client, peer) = (self.client_url(0), format!("https://127.0.0.1:{}", self.port + 6));
+        let client = self.client_url(0);
+        let peer = self.peer_url(6);
         let line = format!(
             "{SERVER_TLS} --name=etcd --data-dir=etcd --listen-client-urls={client} \
              --advertise-client-urls={client} --listen-peer-urls={peer} \
@@ -120,16 +116,6 @@ impl Cluster {
         ))
     }
 
-    /// Kills a member and deletes its directory.
-    pub(crate) fn wipe(&mut self, at: u16) {
-        self.members[usize::from(at)] = None;
-        fs::remove_dir_all(self.dir().join(format!("m{at}"))).unwrap();
-    }
-
-    pub(crate) fn member(&mut self, at: u16) -> &mut Process {
-        self.members[usize::from(at)].as_mut().unwrap()
-    }
-
     /// Returns `etcdctl` for a member, without credentials.
     pub(crate) fn etcdctl(&self, at: u16) -> Command {
         let mut etcdctl = command(&self.etcdctl, self.dir());
@@ -149,13 +135,9 @@ impl Cluster {
 
     /// Returns the response to a request on a member's metrics port.
     pub(crate) fn probe(&self, at: u16, request: &str) -> Result<String, String> {
-        let exchange = || {
-            let mut stream = TcpStream::connect(("127.0.0.1", self.port + 3 + at))?;
-            stream.write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes())?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).map(|_| response)
-        };
-        exchange().map_err(|error| error.to_string())
+        let request = format!("{request} HTTP/1.0\r\n\r\n");
+        http::exchange(self.members.status_address(at), &request, PATIENCE)
+            .map_err(|error| error.to_string())
     }
 
     fn wait_until_ready(&self, at: u16) {

@@ -151,7 +151,7 @@ fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
         });
         for (at, state) in [(0, "new"), (1, "existing")] {
             load_continues();
-            cluster.wipe(at);
+            cluster.members.wipe(at);
             cluster.start(at, at + 1, state);
             cluster.wait_for_voters(3);
         }
@@ -209,7 +209,7 @@ fn control_plane_moves_from_etcd_and_survives_wiped_members_and_a_restore() {
     cluster.ctl(1, "snapshot save backup").unwrap();
     kubernetes.kubectl("delete configmap from-etcd").unwrap();
     drop((apiserver, controllers));
-    (0..3).for_each(|at| cluster.wipe(at));
+    (0..3).for_each(|at| cluster.members.wipe(at));
     cluster.restore("backup --bump-revision=1000000").unwrap();
     cluster.start_all();
     let _apiserver = kubernetes.start_apiserver();

@@ -11,7 +11,7 @@ use crate::plain::Plain;
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_stop_answers_applied_writes_ends_watches_and_notifies_systemd() {
     let cluster = Plain::new();
-    let path = cluster.dir.path().join("notify");
+    let path = cluster.members.root().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();
     let notification = || {

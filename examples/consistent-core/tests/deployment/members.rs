@@ -15,7 +15,7 @@ fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
     let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
-    cluster.member(0).wait_for_output("founded a new, empty cluster");
+    cluster.members[0].wait_for_output("founded a new, empty cluster");
     cluster.ctl(0, "put key first").unwrap();
 
     let add = format!("member add m1 --learner --peer-urls={}", cluster.peer_url(1));
@@ -34,14 +34,14 @@ fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
 
     // Its own list names only itself, so it must learn from the others that a cluster exists.
     let first = cluster.id(1, 0);
-    cluster.wipe(0);
+    cluster.members.wipe(0);
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(3);
     assert_eq!(cluster.id(0, 0), first);
     assert_eq!(cluster.ctl(0, "get key --consistency=s").unwrap(), "key\nfirst\n");
 
     // The replacement votes, and the ids of the status and of the list agree.
-    cluster.members[1] = None;
+    cluster.members.kill(1);
     until("two members take a write", || cluster.ctl(0, "put key second"));
     let status = &cluster.json(0, "endpoint status")[0]["Status"];
     let hex = |id: &serde_json::Value| format!("{:x}", id.as_u64().unwrap());
@@ -56,11 +56,11 @@ fn removed_member_stops_and_rejoins_only_after_member_add() {
     cluster.start_all();
     assert!(cluster.ctl(0, "member remove 1234").unwrap_err().contains("member not found"));
     cluster.ctl(2, &format!("member remove {}", cluster.id(0, 2))).unwrap();
-    until("the removed member exits", || ensure(cluster.member(2).has_exited(), "it runs"));
+    until("the removed member exits", || ensure(cluster.members[2].has_exited(), "it runs"));
 
-    cluster.wipe(2);
+    cluster.members.wipe(2);
     cluster.start(2, 3, "new");
-    cluster.member(2).wait_for_output("was removed");
+    cluster.members[2].wait_for_output("was removed");
     assert!(cluster.probe(2, "GET /livez").unwrap().contains(" 200 "));
     assert!(cluster.probe(2, "GET /readyz").unwrap().contains(" 503 "));
     cluster.wait_for_voters(2);
@@ -90,13 +90,13 @@ fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
     };
     put(&cluster, "--cacert=pki/etcd/ca.crt").unwrap_err();
     put(&cluster, &CLIENT_TLS.replace("pki/etcd/health", "other/health")).unwrap_err();
-    cluster.member(0).wait_for_output("TLS handshake failed");
+    cluster.members[0].wait_for_output("TLS handshake failed");
     assert_eq!(cluster.ctl(0, "get intruder").unwrap(), "");
     assert!(cluster.probe(0, "GET /metrics").unwrap().contains("core_revision 1"));
     assert!(cluster.probe(0, "POST /v3/kv/range").unwrap().contains(" 404 "));
 
     fs::write(cluster.dir().join("pki/etcd/server.key"), "").unwrap();
-    cluster.member(0).wait_for_output("keeping the previous certificates");
+    cluster.members[0].wait_for_output("keeping the previous certificates");
     cluster.ctl(0, "put old certificates").unwrap();
 
     // A connected client loses its watch when its authority is replaced.
@@ -126,7 +126,7 @@ fn members_found_a_cluster_and_heal_a_wiped_one_without_udp() {
     until("the cluster takes a write", || cluster.ctl(0, "put key first"));
 
     // It lists only itself, so the others must reach it before it founds a cluster.
-    cluster.wipe(0);
+    cluster.members.wipe(0);
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(3);
     assert_eq!(cluster.ctl(0, "get key --consistency=s").unwrap(), "key\nfirst\n");

@@ -5,14 +5,13 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use testkit::{PATIENCE, Process, free_ports};
+use testkit::{PATIENCE, Process, Servers};
 
 use crate::cluster::CORE;
 use crate::process::{command, until};
 
 pub(crate) struct Plain {
-    pub(crate) dir: tempfile::TempDir,
-    port: u16,
+    pub(crate) members: Servers<u16>,
 }
 
 /// Sends the head of an HTTP request with a body, and returns the whole response.
@@ -28,15 +27,15 @@ pub(crate) fn exchange(
 
 impl Plain {
     pub(crate) fn new() -> Self {
-        Self { dir: tempfile::tempdir().unwrap(), port: free_ports(4) }
+        Self { members: Servers::new(0..4) }
     }
 
     pub(crate) fn address(&self, index: u16) -> String {
-        format!("127.0.0.1:{}", self.port + index)
+        self.members.client_address(index).to_string()
     }
 
     pub(crate) fn peer_url(&self, index: u16) -> String {
-        format!("http://{}", self.address(100 + index))
+        format!("http://{}", self.members.peer_address(index))
     }
 
     /// Returns the command of member 0, which founds the cluster, or of one that joins it. The shell
@@ -51,7 +50,7 @@ impl Plain {
             if index == 0 { "new" } else { "existing" },
         );
 
-        let mut shell = command("sh", self.dir.path());
+        let mut shell = command("sh", self.members.root());
         shell
             .args(["-ec", &format!("{setup}\nexec \"$0\" \"$@\""), CORE])
             .args(line.split_whitespace());

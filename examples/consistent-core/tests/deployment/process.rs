@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Returns a command that inherits no configuration, such as a proxy or a kubeconfig.
 pub(crate) fn command(program: impl AsRef<Path>, dir: &Path) -> Command {

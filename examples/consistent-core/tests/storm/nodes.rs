@@ -5,17 +5,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use etcd_api::client::Client;
-use testkit::{Process, eventually, free_ports};
+use testkit::{Servers, eventually};
 
 use crate::Rng;
 
-const MEMBERS: u16 = 3;
+const MEMBERS: usize = 3;
 
 /// The member processes, which are killed on drop.
 pub(crate) struct Nodes {
-    running: Vec<Option<Process>>,
-    dir: tempfile::TempDir,
-    port: u16,
+    members: Servers,
     faults: usize,
 }
 
@@ -26,18 +24,18 @@ fn program() -> Command {
 impl Nodes {
     /// Starts the members and waits until they serve requests.
     pub(crate) async fn start() -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
-        let home = dir.path().join("core");
-        let laid = program().arg("init").arg(&home).args(["--port", &port.to_string()]).output();
+        let members = Servers::new(0..MEMBERS);
+        let port = members.client_address(0).port().to_string();
+        let core = members.root().join("core");
+        let laid = program().arg("init").arg(core).args(["--port", &port]).output();
         assert!(laid.unwrap().status.success());
-        let running = (0..MEMBERS).map(|_| None).collect();
-        let mut nodes = Self { running, dir, port, faults: 0 };
+        let mut nodes = Self { members, faults: 0 };
         nodes.heal().await;
         nodes
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        (0..MEMBERS).map(|at| format!("127.0.0.1:{}", self.port + at)).collect()
+        (0..MEMBERS).map(|at| self.members.client_address(at).to_string()).collect()
     }
 
     pub(crate) fn faults(&self) -> usize {
@@ -46,52 +44,44 @@ impl Nodes {
 
     /// Returns a member's resident memory.
     pub(crate) fn memory_mib(&self, at: usize) -> u64 {
-        let id = self.running[at].as_ref().expect("it runs").id();
+        let id = self.members[at].id();
         let output =
             testkit::command("ps").args(["-o", "rss=", "-p", &id.to_string()]).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().unwrap() / 1024
     }
 
     fn home(&self, at: usize) -> PathBuf {
-        self.dir.path().join("core").join((at + 1).to_string())
+        self.members.root().join("core").join((at + 1).to_string())
     }
 
     fn start_member(&mut self, at: usize) {
-        if self.running[at].is_none() {
+        if !self.members.is_started(at) {
             let mut member = program();
             member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error").stdout(Stdio::null());
-            self.running[at] = Some(member.spawn().unwrap().into());
+            self.members.insert(at, member.spawn().unwrap().into());
         }
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.running[at] = None;
-    }
-
-    fn signal(&self, at: usize, name: &str) {
-        self.running[at].as_ref().expect("it runs").signal(name);
     }
 
     /// Injects one fault, followed by a quiet period.
     pub(crate) async fn inject_fault(&mut self, rng: &mut Rng, length: Duration) {
         // Scale the pause to the length of the run, up to ten seconds.
         let longest = (length.as_millis() as u64 / 10).clamp(500, 10_000);
-        let at = rng.below(u64::from(MEMBERS)) as usize;
+        let at = rng.below(MEMBERS as u64) as usize;
         let time = Duration::from_millis(100 + rng.below(longest));
         if rng.below(2) == 0 {
-            self.kill(at);
+            self.members.kill(at);
             // Sometimes take down a second member, so that there is no quorum for a while.
-            let other = (at + 1) % usize::from(MEMBERS);
+            let other = (at + 1) % MEMBERS;
             if rng.below(4) == 0 {
-                self.kill(other);
+                self.members.kill(other);
             }
             tokio::time::sleep(time / 2).await;
             self.start_member(at);
             self.start_member(other);
         } else {
-            self.signal(at, "STOP");
+            self.members[at].signal("STOP");
             tokio::time::sleep(time).await;
-            self.signal(at, "CONT");
+            self.members[at].signal("CONT");
         }
         self.faults += 1;
         tokio::time::sleep(Duration::from_millis(500 + rng.below(1_500))).await;
@@ -99,7 +89,7 @@ impl Nodes {
 
     /// Restarts any stopped members and waits until all serve requests.
     pub(crate) async fn heal(&mut self) {
-        (0..self.running.len()).for_each(|at| self.start_member(at));
+        (0..MEMBERS).for_each(|at| self.start_member(at));
         for endpoint in self.endpoints() {
             let read = async || Client::connect(&endpoint).await.ok()?.get("anything").await.ok();
             eventually(&format!("a read at {endpoint}"), read).await;

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
-use testkit::{Process, wait_for};
+use testkit::wait_for;
 
 use crate::support::client::Answer;
 use crate::support::cluster::{Cluster, binary, paxosctl_binary};
@@ -30,13 +30,12 @@ int clock_gettime(clockid_t id, struct timespec *time) {
 
 /// Three replicas whose wall clocks can be shifted.
 struct Shifted {
-    children: [Option<Process>; 3],
     cluster: Cluster,
 }
 
 impl Shifted {
     fn start() -> Self {
-        let mut shifted = Self { cluster: Cluster::laid_out(3), children: [None, None, None] };
+        let mut shifted = Self { cluster: Cluster::laid_out(3) };
         let source = shifted.file("shim.c", 0);
         let library = shifted.file("shim.so", 0);
         fs::write(&source, SHIM).unwrap();
@@ -52,12 +51,8 @@ impl Shifted {
         self.cluster.scratch().join(format!("{id}-{name}"))
     }
 
-    fn kill(&mut self, id: u16) {
-        self.children[usize::from(id) - 1] = None;
-    }
-
     fn restart(&mut self, id: u16) {
-        self.kill(id);
+        self.cluster.servers.kill(id);
         let mut command = testkit::command(binary());
         command.arg("serve").arg(self.cluster.home(id));
         command.arg("--trace-out").arg(self.file("trace", id));
@@ -65,7 +60,7 @@ impl Shifted {
         command.env("AHEAD_WHILE", self.file("ahead", id));
         command.stdout(Stdio::null());
         command.stderr(File::create(self.file("log", id)).unwrap());
-        self.children[usize::from(id) - 1] = Some(command.spawn().unwrap().into());
+        self.cluster.servers.insert(id, command.spawn().unwrap().into());
     }
 
     fn set_ahead(&self, id: u16, ahead: bool) {
@@ -164,7 +159,7 @@ fn log_time_ahead_of_every_clock_runs_on_through_idleness_and_restarts() {
 
     // After a restart of everything, only a snapshot and the log tell the time.
     (1..=3).for_each(|id| drop(shifted.paxosctl(&["snapshot"], id)));
-    (1..=3).for_each(|id| shifted.kill(id));
+    shifted.cluster.servers.kill_all();
     (1..=3).for_each(|id| shifted.restart(id));
     let restarted = shifted.stamp(1);
     assert!(restarted >= first + advanced);

@@ -42,8 +42,7 @@ fn survives_idle_clients(cluster: &Cluster, process: &mut Process, idle_count: u
         let mut client = Client::connect(("127.0.0.1", cluster.port(1)), PATIENCE).ok()?;
         (client.say("PING").ok()? == Answer::Simple("PONG".into())).then_some(())
     });
-    process.signal("TERM");
-    assert_eq!(process.wait(), 0);
+    process.stop();
     let output = process.output();
     assert!(output.contains("max number of clients reached"), "{output}");
     assert!(!output.contains("Too many open files"), "{output}");

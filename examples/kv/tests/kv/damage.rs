@@ -60,8 +60,7 @@ fn flipped(times: u64, is_any: bool) {
             });
             told.insert(key, value);
         }
-        cluster.process(id).signal("TERM");
-        assert_eq!(cluster.process(id).wait(), 0);
+        cluster.servers[id].stop();
         let data = cluster.home(id).join("replica/data");
         // Damage from earlier flips is still in the file, but has been repaired.
         let before = verify(&data).unwrap();
@@ -73,7 +72,7 @@ fn flipped(times: u64, is_any: bool) {
         if !found.lost.is_empty() {
             lost += 1;
             wait_for("a word about it", || {
-                cluster.process(id).output().contains("repair").then_some(())
+                cluster.servers[id].output().contains("repair").then_some(())
             });
         }
         if turn % 2 == 0 {

@@ -20,7 +20,7 @@ fn set_soft_limit(process: &str, files: u32) {
 
 /// Lowers the only replica's limit below even the reserved descriptors, and writes until the log
 /// needs a new segment. Returns the process id as well.
-fn waiting_replica(mut cluster: Cluster) -> (Cluster, Client, String) {
+fn waiting_replica(cluster: Cluster) -> (Cluster, Client, String) {
     cluster.leader();
     let mut client = cluster.client(1);
     assert_eq!(client.say("SET before 1").unwrap(), Answer::ok());
@@ -29,19 +29,19 @@ fn waiting_replica(mut cluster: Cluster) -> (Cluster, Client, String) {
     let write = format!("SET k {}", "v".repeat(256 << 10));
     wait_for("the warning", || {
         let _either_outcome = client.say(&write).unwrap();
-        cluster.process(1).output().contains(WAITING).then_some(())
+        cluster.servers[1].output().contains(WAITING).then_some(())
     });
     (cluster, client, process)
 }
 
 #[test]
 fn log_and_admin_socket_resume_when_descriptors_return() {
-    let (mut cluster, mut client, process) = waiting_replica(Cluster::started(1));
+    let (cluster, mut client, process) = waiting_replica(Cluster::started(1));
     let mut admin = UnixStream::connect(cluster.home(1).join("admin.sock")).unwrap();
     admin.set_read_timeout(Some(PATIENCE)).unwrap();
     admin.write_all(Request::Members.to_line().as_bytes()).unwrap();
     wait_for("a failed accept", || {
-        cluster.process(1).output().contains("cannot accept an admin connection").then_some(())
+        cluster.servers[1].output().contains("cannot accept an admin connection").then_some(())
     });
     set_soft_limit(&process, 256);
     let mut line = String::new();
@@ -55,9 +55,9 @@ fn log_and_admin_socket_resume_when_descriptors_return() {
 #[test]
 fn shutdown_ends_the_wait_for_a_descriptor() {
     let (mut cluster, _client, _) = waiting_replica(Cluster::served(1));
-    cluster.process(1).signal("TERM");
-    let code = cluster.process(1).wait();
-    let output = cluster.process(1).output();
+    cluster.servers[1].signal("TERM");
+    let code = cluster.servers[1].wait();
+    let output = cluster.servers[1].output();
     assert!(code == 0 && !output.contains("stuck"), "{output}");
     cluster.start(1);
     cluster.leader();

@@ -111,11 +111,10 @@ fn documented_commands_recover_from_losing_a_majority() {
         }
         told
     });
-    cluster.kill(2);
-    cluster.kill(3);
+    cluster.servers[2].kill();
+    cluster.servers[3].kill();
     told.extend(writer.join().unwrap());
-    cluster.process(1).signal("TERM");
-    assert_eq!(cluster.process(1).wait(), 0);
+    cluster.servers[1].stop();
     let within = cluster.scratch().to_owned();
     let old = crate::support::cluster::setting(&cluster.home(1), "cluster", 0);
 
@@ -166,8 +165,7 @@ fn three_again(cluster: &mut Cluster, told: &BTreeMap<String, String>) {
     let [export, init] = commands.as_slice() else { panic!("{commands:?}") };
     let exported = run(export, &within);
     assert_eq!(exported.status.code(), Some(0), "{exported:?}");
-    cluster.process(1).signal("TERM");
-    assert_eq!(cluster.process(1).wait(), 0);
+    cluster.servers[1].stop();
     let port = (cluster.port(0)).to_string();
     let init: Vec<_> = init.iter().cloned().chain(["--base-port".to_owned(), port]).collect();
     let laid_out = run(&init, &within);
@@ -193,12 +191,12 @@ fn the_dead_are_refused(cluster: &mut Cluster) {
     // Both sides log the reason.
     let words = "is not pinned for any member";
     wait_for(words, || {
-        let output = cluster.process(1).output();
+        let output = cluster.servers[1].output();
         output.lines().any(|line| line.contains(words)).then_some(())
     });
     let refused = "refused by the peer, which says: its key";
     wait_for(refused, || {
-        let output = cluster.process(2).output();
+        let output = cluster.servers[2].output();
         output.lines().any(|line| line.contains(refused)).then_some(())
     });
     // The old member has no leader and rejects writes.
@@ -211,8 +209,8 @@ fn the_dead_are_refused(cluster: &mut Cluster) {
     });
     let mut survivor = cluster.client(1);
     assert_eq!(survivor.say("GET stray").unwrap(), Answer::Nil);
-    cluster.kill(2);
-    cluster.kill(3);
+    cluster.servers[2].kill();
+    cluster.servers[3].kill();
 }
 
 /// A recovery killed at any point leaves the old directory, the new one, or a state that a rerun
@@ -224,8 +222,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
     let mut client = cluster.client(1);
     let told = set(&mut client, 0..100);
     done("snapshot", &cluster.home(1), &[]);
-    cluster.process(1).signal("TERM");
-    assert_eq!(cluster.process(1).wait(), 0);
+    cluster.servers[1].stop();
     let old = crate::support::cluster::setting(&cluster.home(1), "cluster", 0);
     let mut ended = [0; 2];
     let mut pause = Duration::from_millis(2);
@@ -283,11 +280,11 @@ fn full_cluster_restart_loses_no_write() {
     for _ in 0..2 {
         let before = round(&cluster);
         for id in cluster.ids() {
-            cluster.process(id).signal("TERM");
+            cluster.servers[id].signal("TERM");
         }
         for id in cluster.ids() {
-            assert_eq!(cluster.process(id).wait(), 0);
-            let output = cluster.process(id).output();
+            assert_eq!(cluster.servers[id].wait(), 0);
+            let output = cluster.servers[id].output();
             assert!(output.contains("all acknowledged writes are on disk"), "{output}");
         }
         let began = Instant::now();
@@ -347,10 +344,10 @@ fn paxosctl_snapshots_trims_and_exports() {
     assert!(words.contains("in use by another replica process"), "{words}");
 
     for id in cluster.ids() {
-        cluster.process(id).signal("TERM");
+        cluster.servers[id].signal("TERM");
     }
     for id in cluster.ids() {
-        assert_eq!(cluster.process(id).wait(), 0);
+        assert_eq!(cluster.servers[id].wait(), 0);
     }
     let seen = json(&done("log inspect", &home, &["--json"]));
     assert_eq!((&seen["replica"], &seen["trimmed"]), (&leader.into(), &slot.into()));

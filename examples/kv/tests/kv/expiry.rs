@@ -127,7 +127,7 @@ fn deadlines_survive_a_restart_of_all_replicas_and_unread_keys_are_freed() {
     assert_eq!(say(&cluster, 2, "SET lasting 2 KEEPTTL"), Answer::ok());
     assert_eq!(say(&cluster, 1, "SET brief 1 PX 200"), Answer::ok());
 
-    cluster.ids().for_each(|id| cluster.kill(id));
+    cluster.ids().for_each(|id| cluster.servers[id].kill());
     cluster.ids().for_each(|id| cluster.start(id));
     for id in cluster.ids() {
         let is_freed = |line: &String| line.starts_with("keys=1,expires=1");

@@ -14,7 +14,7 @@ const ROUNDS: Duration = Duration::from_millis(5);
 fn depose(cluster: &mut Cluster) -> Duration {
     let old = cluster.leader();
     let others: Vec<u16> = cluster.ids().filter(|id| *id != old).collect();
-    cluster.kill(old);
+    cluster.servers[old].kill();
     let begin = Instant::now();
     let leads = |id: &u16| cluster.info(*id, "role").as_deref() == Some("leader");
     while !others.iter().any(leads) {

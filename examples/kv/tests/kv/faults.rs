@@ -85,14 +85,14 @@ fn no_acknowledged_key_is_lost_by_kill_9_of_each_and_of_all() {
     let writers = [Writer::start("a", ports.clone()), Writer::start("b", ports)];
     for id in cluster.ids() {
         writers[0].wait_for_more(30);
-        cluster.kill(id);
+        cluster.servers[id].kill();
         writers[0].wait_for_more(30);
         cluster.start(id);
         wait_for("both peers", || (cluster.info(id, "connected_peers")? == "2").then_some(()));
     }
     writers[1].wait_for_more(30);
     for id in cluster.ids() {
-        cluster.kill(id);
+        cluster.servers[id].kill();
     }
     for id in cluster.ids() {
         cluster.start(id);
@@ -192,7 +192,7 @@ fn a_paused_leader_serves_no_stale_read_and_loses_no_write() {
 /// Pauses the leader while a client increments. Returns how long the cluster was unavailable, and
 /// how long the old leader was unavailable after it resumed.
 fn pause_a_leader() -> (Duration, Duration) {
-    let mut cluster = Cluster::started(3);
+    let cluster = Cluster::started(3);
     let leader = cluster.leader();
     let others: Vec<_> = cluster.ids().filter(|&id| id != leader).collect();
     let mut at_leader = cluster.client(leader);
@@ -200,7 +200,7 @@ fn pause_a_leader() -> (Duration, Duration) {
 
     let counting = Counting::start(cluster.client(others[0]));
     counting.wait_for_more(20);
-    cluster.process(leader).signal("STOP");
+    cluster.servers[leader].signal("STOP");
     let paused = Instant::now();
     counting.wait_for_more(20);
     let away = paused.elapsed();
@@ -210,7 +210,7 @@ fn pause_a_leader() -> (Duration, Duration) {
     // The read reaches the paused leader before it can learn of a later ballot.
     let floor = counting.acknowledged.load(Ordering::SeqCst);
     at_leader.send(&["GET", "n"]).unwrap();
-    cluster.process(leader).signal("CONT");
+    cluster.servers[leader].signal("CONT");
     let resumed = Instant::now();
     let answer = at_leader.receive().unwrap();
     match &answer {
@@ -335,10 +335,10 @@ fn p31_cluster_survives_one_full_disk_and_the_replica_recovers() {
     };
     write(0, 80);
     let said = |cluster: &mut Cluster, words: &str| {
-        wait_for(words, || cluster.process(1).output().contains(words).then_some(()));
+        wait_for(words, || cluster.servers[1].output().contains(words).then_some(()));
     };
     said(&mut cluster, "storage full");
-    assert!(!cluster.process(1).has_exited(), "it waits for space");
+    assert!(!cluster.servers[1].has_exited(), "it waits for space");
     write(80, 85);
     fs::remove_file(ballast).unwrap();
     said(&mut cluster, "storage has space again");

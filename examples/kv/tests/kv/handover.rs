@@ -11,8 +11,7 @@ use crate::support::cluster::Cluster;
 const AFTERMATH: Duration = Duration::from_secs(3);
 
 fn stop(cluster: &mut Cluster, id: u16) {
-    cluster.process(id).signal("TERM");
-    assert_eq!(cluster.process(id).wait(), 0);
+    cluster.servers[id].stop();
 }
 
 /// Returns the warnings that any replica logs during a transfer, a leader's shutdown and a
@@ -27,7 +26,7 @@ fn warnings_of_handovers(transport: &str) -> Vec<String> {
         wait_for("all peers", || (cluster.info(*id, "connected_peers")? == "4").then_some(()));
     }
     let target = settled(&cluster) as u16 % 5 + 1;
-    let before: Vec<_> = ids.iter().map(|id| cluster.process(*id).output().len()).collect();
+    let before: Vec<_> = ids.iter().map(|id| cluster.servers[*id].output().len()).collect();
     done("transfer-leader", &everybody(&cluster), &["--to", &target.to_string()]);
     stop(&mut cluster, target);
     let is_follower = |id: &&u16| cluster.info(**id, "role").as_deref() == Some("follower");
@@ -36,7 +35,7 @@ fn warnings_of_handovers(transport: &str) -> Vec<String> {
     std::thread::sleep(AFTERMATH);
     let mut warnings = Vec::new();
     for (id, before) in ids.iter().zip(before) {
-        let output = cluster.process(*id).output();
+        let output = cluster.servers[*id].output();
         let loud = |line: &&str| line.contains("WARN") || line.contains("ERROR");
         let lines = output[before..].lines().filter(loud);
         // A busy machine has slow disks.

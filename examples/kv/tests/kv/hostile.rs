@@ -71,7 +71,7 @@ impl Load {
 fn links_lost(cluster: &mut Cluster) -> usize {
     let hostile = format!("peer=replica {TRAITOR}");
     let lost = |line: &&str| line.contains("link down") && !line.contains(&hostile);
-    (1..TRAITOR).map(|id| cluster.process(id).output().lines().filter(lost).count()).sum()
+    (1..TRAITOR).map(|id| cluster.servers[id].output().lines().filter(lost).count()).sum()
 }
 
 /// Returns the highest memory use of any replica, and checks that each is within its reported

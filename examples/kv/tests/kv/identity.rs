@@ -30,8 +30,8 @@ fn write(cluster: &Cluster, through: u16) {
 
 /// Asserts that the replica stops with this reason, and that its directory cannot be started again.
 fn assert_rejected_permanently(cluster: &mut Cluster, id: u16, why: &str) {
-    assert_ne!(cluster.process(id).wait(), 0);
-    let output = cluster.process(id).output();
+    assert_ne!(cluster.servers[id].wait(), 0);
+    let output = cluster.servers[id].output();
     assert!(output.contains("stopped by itself"), "{output}");
     for words in [why].into_iter().chain(REMEDIES) {
         assert!(output.contains(words), "{words} in {output}");
@@ -64,14 +64,14 @@ fn three_and_roles() -> (Cluster, u16, u16, u16) {
 fn restored_directory_of_the_same_incarnation_is_rejected() {
     let (mut cluster, leader, victim, third) = three_and_roles();
     let backup = cluster.scratch().join("backup");
-    cluster.process(victim).signal("STOP");
+    cluster.servers[victim].signal("STOP");
     copy_dir(&cluster.home(victim).join("data"), &backup);
-    cluster.process(victim).signal("CONT");
-    cluster.kill(third);
+    cluster.servers[victim].signal("CONT");
+    cluster.servers[third].kill();
     for _ in 0..3 {
         write(&cluster, leader);
     }
-    cluster.kill(victim);
+    cluster.servers[victim].kill();
     fs::remove_dir_all(cluster.home(victim).join("data")).unwrap();
     fs::rename(&backup, cluster.home(victim).join("data")).unwrap();
     cluster.start(victim);
@@ -84,13 +84,13 @@ fn restored_directory_of_the_same_incarnation_is_rejected() {
 #[test]
 fn restored_directory_of_an_earlier_incarnation_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
-    cluster.kill(victim);
+    cluster.servers[victim].kill();
     let backup = cluster.scratch().join("backup");
     copy_dir(&cluster.home(victim).join("data"), &backup);
     for _ in 0..2 {
         cluster.start(victim);
         wait_for("both peers", || (cluster.info(victim, "connected_peers")? == "2").then_some(()));
-        cluster.kill(victim);
+        cluster.servers[victim].kill();
     }
     fs::remove_dir_all(cluster.home(victim).join("data")).unwrap();
     fs::rename(&backup, cluster.home(victim).join("data")).unwrap();
@@ -104,10 +104,10 @@ fn restored_directory_of_an_earlier_incarnation_is_rejected() {
 fn copy_of_a_running_replica_is_rejected() {
     let (mut cluster, leader, original, third) = three_and_roles();
     let copy = cluster.scratch().join("copy");
-    cluster.process(original).signal("STOP");
+    cluster.servers[original].signal("STOP");
     copy_dir(&cluster.home(original), &copy);
-    cluster.process(original).signal("CONT");
-    cluster.kill(third);
+    cluster.servers[original].signal("CONT");
+    cluster.servers[third].kill();
     for _ in 0..3 {
         write(&cluster, leader);
     }
@@ -136,8 +136,8 @@ fn elsewhere(home: &Path) -> &Path {
 #[test]
 fn one_of_two_concurrent_copies_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
-    cluster.process(victim).signal("INT");
-    assert_eq!(cluster.process(victim).wait(), 0);
+    cluster.servers[victim].signal("INT");
+    assert_eq!(cluster.servers[victim].wait(), 0);
     let copy = cluster.scratch().join("copy");
     copy_dir(&cluster.home(victim), &copy);
     cluster.start(victim);
@@ -147,7 +147,7 @@ fn one_of_two_concurrent_copies_is_rejected() {
         output.contains("runs in two processes") || output.contains("a second process on a copy")
     };
     wait_for("one that is refused", || {
-        let outputs = [cluster.process(victim).output(), second.output()];
+        let outputs = [cluster.servers[victim].output(), second.output()];
         outputs.iter().any(|output| refused(output)).then_some(())
     });
     second.kill();
@@ -158,7 +158,7 @@ fn one_of_two_concurrent_copies_is_rejected() {
 #[test]
 fn reinitialized_replica_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
-    cluster.kill(victim);
+    cluster.servers[victim].kill();
     let anew = Cluster::laid_out(3);
     let home = cluster.home(victim);
     let config = fs::read_to_string(home.join("config.toml")).unwrap();
@@ -184,7 +184,7 @@ fn reinitialized_replica_is_rejected() {
     fs::write(&path, text).unwrap();
     cluster.start(victim);
     wait_for("a refusal", || {
-        let output = cluster.process(victim).output();
+        let output = cluster.servers[victim].output();
         output.lines().any(|line| line.contains("refused") && line.contains("wrong")).then_some(())
     });
     assert_eq!(cluster.info(victim, "connected_peers").as_deref(), Some("0"));
@@ -195,7 +195,7 @@ fn reinitialized_replica_is_rejected() {
 #[test]
 fn emptied_data_directory_is_rejected() {
     let (mut cluster, leader, victim, _) = three_and_roles();
-    cluster.kill(victim);
+    cluster.servers[victim].kill();
     let data = cluster.home(victim).join("data");
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&data).unwrap();

@@ -70,7 +70,7 @@ fn removed_id_cannot_be_added_again() {
     change(&cluster, &format!("observe --replica 2 {place}")).unwrap();
     change(&cluster, "remove --replica 2").unwrap();
     write(&cluster, 1);
-    cluster.kill(1);
+    cluster.servers[1].kill();
     cluster.start(1);
     write(&cluster, 1);
     for verb in ["add", "observe", "replace --old 1"] {
@@ -87,7 +87,7 @@ fn addresses_edited_after_a_membership_change_are_dialled() {
     cluster.ids().for_each(|id| write(&cluster, id));
     let base = free_base_port();
     for id in cluster.ids() {
-        cluster.kill(id);
+        cluster.servers[id].kill();
         for peer in cluster.ids() {
             let old = cluster.port(100 + peer);
             let new = base + 100 + peer;

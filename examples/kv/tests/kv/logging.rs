@@ -21,7 +21,7 @@ fn control_characters_are_escaped() {
     let _socket = std::os::unix::net::UnixListener::bind(&trace).unwrap();
     cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);
     let line = wait_for("the warning", || {
-        let output = cluster.process(1).output();
+        let output = cluster.servers[1].output();
         output.lines().find(|line| line.contains("tracing has stopped")).map(str::to_owned)
     });
     assert!(line.contains(r"a\nforged\u{1b}[2J"), "{line}");
@@ -50,7 +50,7 @@ fn an_even_number_of_voters_is_a_warning() {
     let mut cluster = Cluster::laid_out(2);
     cluster.start(1);
     wait_for("the warning", || {
-        let output = cluster.process(1).output();
+        let output = cluster.servers[1].output();
         let warned =
             |line: &str| line.contains("WARN") && line.contains("survive no more failures");
         output.lines().any(warned).then_some(())
@@ -62,10 +62,10 @@ fn a_lost_leader_is_a_warning() {
     let mut cluster = Cluster::served(3);
     let leader = settled(&cluster) as u16;
     let others: Vec<_> = cluster.ids().filter(|&id| id != leader).collect();
-    cluster.kill(leader);
-    cluster.kill(others[0]);
+    cluster.servers[leader].kill();
+    cluster.servers[others[0]].kill();
     wait_for("the warning", || {
-        let output = cluster.process(others[1]).output();
+        let output = cluster.servers[others[1]].output();
         let warned = |line: &str| line.contains("WARN") && line.contains("lost its leader");
         output.lines().any(warned).then_some(())
     });
@@ -78,8 +78,7 @@ fn json_trace_records_each_step_of_a_write() {
     cluster.start_with(1, &["--trace-out", trace.to_str().unwrap()]);
     cluster.leader();
     assert_eq!(cluster.client(1).say("SET a 1").unwrap(), Answer::ok());
-    cluster.process(1).signal("TERM");
-    assert_eq!(cluster.process(1).wait(), 0);
+    cluster.servers[1].stop();
     let name = |line: &str| {
         let event: serde_json::Value = serde_json::from_str(line).unwrap();
         assert_eq!(event["replica"], 1, "{line}");

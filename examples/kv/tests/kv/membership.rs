@@ -1,7 +1,6 @@
 //! Membership changes on real processes under write load, with one process killed in each step.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -163,7 +162,7 @@ impl Load {
 }
 
 fn kill_and_start_again(cluster: &mut Cluster, id: u16) {
-    cluster.kill(id);
+    cluster.servers[id].kill();
     cluster.start(id);
 }
 
@@ -183,9 +182,9 @@ fn step(cluster: &mut Cluster, load: &Load, voters: &mut BTreeSet<u16>, to: usiz
     let mut killed = false;
     while voters.len() != to {
         if voters.len() < to {
-            let new = cluster.processes.len() as u16 + 1;
+            let new = cluster.replicas + 1;
             let order = join(cluster, new, &[]);
-            cluster.processes.push(None);
+            cluster.replicas = new;
             change(cluster, &order);
             cluster.start(new);
             if !killed {
@@ -201,8 +200,8 @@ fn step(cluster: &mut Cluster, load: &Load, voters: &mut BTreeSet<u16>, to: usiz
             voters.remove(&gone);
             load.move_to(cluster, voters);
             change(cluster, &format!("remove --replica {gone}"));
-            assert_ne!(cluster.process(gone).wait(), 0);
-            let output = cluster.process(gone).output();
+            assert_ne!(cluster.servers[gone].wait(), 0);
+            let output = cluster.servers[gone].output();
             assert!(output.contains("was removed from the cluster"), "{output}");
             if !killed {
                 let victim = victim(cluster, voters, number);
@@ -258,8 +257,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     let mut cluster = Cluster::served(3);
     leader(&cluster);
     wait_for("a write", || cluster.client(1).say("SET k v").ok().filter(|a| *a == Answer::ok()));
-    cluster.kill(3);
-    fs::remove_dir_all(cluster.home(3)).unwrap();
+    cluster.servers.wipe(3);
 
     // Substitute only the test's directory and ports.
     let place = place(&cluster);
@@ -301,7 +299,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
 fn long_removed_replica_learns_of_its_removal_and_stops() {
     let mut cluster = Cluster::served(3);
     let gone = leader(&cluster) % 3 + 1;
-    cluster.kill(gone);
+    cluster.servers[gone].kill();
     change(&cluster, &format!("remove --replica {gone}"));
     let others: BTreeSet<_> = cluster.ids().filter(|id| *id != gone).collect();
     wait_for_voters(&cluster, &others);
@@ -311,13 +309,13 @@ fn long_removed_replica_learns_of_its_removal_and_stops() {
             let line = format!("{verb} {}", home.display());
             wait_for(verb, || paxosctl(&line).status.success().then_some(()));
         }
-        cluster.process(*id).signal("INT");
-        assert_eq!(cluster.process(*id).wait(), 0);
+        cluster.servers[*id].signal("INT");
+        assert_eq!(cluster.servers[*id].wait(), 0);
         cluster.start(*id);
     }
     cluster.start(gone);
-    assert_ne!(cluster.process(gone).wait(), 0);
-    let output = cluster.process(gone).output();
+    assert_ne!(cluster.servers[gone].wait(), 0);
+    let output = cluster.servers[gone].output();
     assert!(
         output.contains("this replica was removed from the cluster: epoch 2, in effect"),
         "{output}"
@@ -330,8 +328,8 @@ fn moved_member_is_reached_on_its_new_port() {
     let mut cluster = Cluster::served(3);
     let lead = leader(&cluster);
     let moved = cluster.ids().find(|id| *id != lead).unwrap();
-    cluster.process(moved).signal("INT");
-    assert_eq!(cluster.process(moved).wait(), 0);
+    cluster.servers[moved].signal("INT");
+    assert_eq!(cluster.servers[moved].wait(), 0);
     let from = cluster.port(moved) + 100;
     let to = cluster.port(9) + 100;
     let config = cluster.home(moved).join("config.toml");

@@ -231,8 +231,8 @@ fn second_process_on_a_directory_fails_and_the_first_continues() {
         cluster.client(1).say("INCR n").unwrap(),
         crate::support::client::Answer::Integer(1)
     );
-    cluster.process(1).signal("INT");
-    assert_eq!(cluster.process(1).wait(), 0);
+    cluster.servers[1].signal("INT");
+    assert_eq!(cluster.servers[1].wait(), 0);
 }
 
 #[test]
@@ -248,11 +248,11 @@ fn another_replicas_log_is_refused() {
 
 #[test]
 fn banner_shows_the_replica_and_its_memory_limit() {
-    let mut cluster = Cluster::served(1);
+    let cluster = Cluster::served(1);
     cluster.leader();
     for text in ["replica 1 of cluster", "clients on 127.0.0.1:", "memory stays under"] {
         // The replica may become leader before its banner has been read.
-        wait_for(text, || cluster.process(1).output().contains(text).then_some(()));
+        wait_for(text, || cluster.servers[1].output().contains(text).then_some(()));
     }
     let resident = wait_for("memory figures", || {
         let mut client = cluster.client(1);

@@ -64,7 +64,7 @@ pub(crate) fn settled(cluster: &Cluster) -> u64 {
         let leader = nodes[0]["status"]["leader"].as_u64()?;
         let same = nodes.iter().all(|node| node["status"]["leader"] == leader);
         let leads = nodes.iter().any(|node| node["status"]["role"] == "leader");
-        (nodes.len() == cluster.processes.len() && same && leads).then_some(leader)
+        (nodes.len() == cluster.ids().count() && same && leads).then_some(leader)
     })
 }
 
@@ -127,7 +127,7 @@ fn a_watch_prints_each_change() {
     let told = core::iter::from_fn(&mut next)
         .any(|line| line["leader"] == moved["leader"] && line["ballot"] == moved["ballot"]);
     assert!(told, "{moved}");
-    cluster.kill(leader as u16);
+    cluster.servers[leader as u16].kill();
     assert!(core::iter::from_fn(&mut next).all(|line| line["replica"] == leader));
     assert!(complaint(&child.wait_with_output().unwrap(), 3).contains("ended the connection"));
 }
@@ -156,7 +156,7 @@ fn paxosctl_distinguishes_unreachable_from_refused() {
     let place = everybody(&cluster);
     let paused = (leader % 3 + 1) as u16;
     // A paused process accepts connections but never replies.
-    cluster.process(paused).signal("STOP");
+    cluster.servers[paused].signal("STOP");
     // On a busy machine the signal takes a while to arrive.
     let (output, took) = wait_for("silence", || {
         let began = Instant::now();
@@ -175,18 +175,17 @@ fn paxosctl_distinguishes_unreachable_from_refused() {
     let output = ask("status", &place, &["--timeout", "5", "--json"]);
     let error = &json(&output)["nodes"][usize::from(paused) - 1]["error"];
     assert_eq!(error["code"], "no_answer", "{output:?}");
-    cluster.process(paused).signal("CONT");
+    cluster.servers[paused].signal("CONT");
 
     // A killed process leaves its socket behind, and replaces it on restart.
-    cluster.kill(paused);
+    cluster.servers[paused].kill();
     assert!(cluster.home(paused).join("admin.sock").exists());
     let output = ask("status", &cluster.home(paused), &[]);
     assert!(complaint(&output, 3).contains("not running"));
     cluster.start(paused);
     settled(&cluster);
     // A clean shutdown removes the socket.
-    cluster.process(paused).signal("TERM");
-    assert_eq!(cluster.process(paused).wait(), 0);
+    cluster.servers[paused].stop();
     assert!(!cluster.home(paused).join("admin.sock").exists());
     assert!(complaint(&ask("status", &cluster.home(paused), &[]), 3).contains("no socket"));
     // One stopped node among several does not hide the others' status.
@@ -253,8 +252,7 @@ fn admin_socket_is_required_only_when_given_explicitly() {
     let mut process = serve(&home, &elsewhere);
     wait_for("an answer", || ask("status", &elsewhere, &[]).status.success().then_some(()));
     assert!(!home.join("admin.sock").exists());
-    process.signal("TERM");
-    assert_eq!(process.wait(), 0);
+    process.stop();
     // A socket given with `--admin` that cannot be created prevents startup.
     fs::write(&elsewhere, "mine").unwrap();
     let mut process = serve(&home, &elsewhere);
@@ -271,6 +269,6 @@ fn admin_socket_is_required_only_when_given_explicitly() {
     let process = start_kv(&["serve".as_ref(), deep.join("1").as_os_str()]);
     let words = "no admin socket: choose another path with --admin";
     wait_for(words, || process.output().contains(words).then_some(()));
-    cluster.processes[0] = Some(process);
+    cluster.servers.insert(1, process);
     assert_eq!(cluster.leader(), 1);
 }

@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, copy_dir, edit, setting};
 fn assert_refused_on_both_sides(cluster: &mut Cluster, ids: [u16; 2], why: &str) {
     for id in ids {
         wait_for(&format!("a refusal at {id} that says: {why}"), || {
-            let output = cluster.process(id).output();
+            let output = cluster.servers[id].output();
             let told = |line: &str| line.contains("refused") && line.contains(why);
             output.lines().any(told).then_some(())
         });
@@ -80,17 +80,17 @@ fn known_id_with_an_empty_log_is_rejected() {
     }
     wait_for("both peers of 3", || (cluster.info(3, "connected_peers")? == "2").then_some(()));
     cluster.leader();
-    cluster.kill(3);
+    cluster.servers[3].kill();
     cluster.start(3);
     wait_for("both peers of 3 again", || {
         (cluster.info(3, "connected_peers")? == "2").then_some(())
     });
-    cluster.kill(3);
+    cluster.servers[3].kill();
     fs::remove_dir_all(cluster.home(3).join("data")).unwrap();
     fs::rename(fresh, cluster.home(3).join("data")).unwrap();
     cluster.start(3);
-    assert_ne!(cluster.process(3).wait(), 0);
-    let output = cluster.process(3).output();
+    assert_ne!(cluster.servers[3].wait(), 0);
+    let output = cluster.servers[3].output();
     assert!(output.contains("stopped by itself"), "{output}");
     assert!(output.contains("wiped"), "{output}");
 }

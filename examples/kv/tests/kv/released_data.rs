@@ -125,8 +125,7 @@ fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
     for id in REPLICAS {
         done("snapshot", &dir.join(id.to_string()), &[]);
     }
-    together.signal("TERM");
-    assert_eq!(together.wait(), 0);
+    together.stop();
 
     // Then run them as separate processes, authenticated by the released keys.
     let _processes = serve_all(&dir);

@@ -21,14 +21,14 @@ fn replica_that_kept_the_lost_writes_stops_and_the_others_raise_an_alarm() {
     (1..=3).for_each(|id| set(&cluster, id, 100));
     let data = cluster.home(3).join("replica/data");
     let image = cluster.scratch().join("image");
-    cluster.kill(2);
-    cluster.process(3).signal("STOP");
+    cluster.servers[2].kill();
+    cluster.servers[3].signal("STOP");
     copy_dir(&data, &image);
-    cluster.process(3).signal("CONT");
+    cluster.servers[3].signal("CONT");
     (80..100).rev().for_each(|value| set(&cluster, 1, value));
     done("snapshot", &cluster.home(1), &[]);
-    cluster.kill(1);
-    cluster.kill(3);
+    cluster.servers[1].kill();
+    cluster.servers[3].kill();
 
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&image, &data).unwrap();
@@ -37,8 +37,8 @@ fn replica_that_kept_the_lost_writes_stops_and_the_others_raise_an_alarm() {
     (101..=160).for_each(|value| set(&cluster, 2, value));
 
     cluster.start(1);
-    assert_ne!(cluster.process(1).wait(), 0);
-    let output = cluster.process(1).output();
+    assert_ne!(cluster.servers[1].wait(), 0);
+    let output = cluster.servers[1].output();
     assert!(output.contains("history diverged") && output.contains("keep it"), "{output}");
     wait_for("an alarm", || {
         let status = |id| text(&ask("status", &cluster.home(id), &[]));
@@ -47,5 +47,5 @@ fn replica_that_kept_the_lost_writes_stops_and_the_others_raise_an_alarm() {
     set(&cluster, 3, 161);
 
     cluster.start(1);
-    assert_ne!(cluster.process(1).wait(), 0, "its directory still holds the other history");
+    assert_ne!(cluster.servers[1].wait(), 0, "its directory still holds the other history");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::{TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,53 +11,43 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
-use testkit::{PATIENCE, Process, wait_for};
+use testkit::{PATIENCE, Process, Servers, http, wait_for};
 
 use crate::faults::Writer;
 use crate::paxosctl::{ask, complaint, done, json, text};
 use crate::support::client::{Answer, Client};
-use crate::support::cluster::{binary, free_base_port};
+use crate::support::cluster::binary;
 
 pub(crate) const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
 const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7d5194e6c8f2a";
 
 pub(crate) struct Site {
-    scratch: TempDir,
-    base: u16,
-    status_base: u16,
+    servers: Servers<u16>,
 }
 
 impl Site {
     pub(crate) fn new() -> Self {
-        Self {
-            scratch: tempfile::tempdir().unwrap(),
-            base: free_base_port(),
-            status_base: free_base_port(),
-        }
+        Self { servers: Servers::new(1..10) }
     }
 
     pub(crate) fn dir(&self, node: u16) -> PathBuf {
-        self.scratch.path().join(node.to_string())
+        self.servers.dir(node)
     }
 
     pub(crate) fn peer(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.base + 100 + node)
+        self.servers.peer_address(node).to_string()
     }
 
     pub(crate) fn status(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.status_base + node)
+        self.servers.status_address(node).to_string()
     }
 
     /// Repeats an HTTP request until the response has this status code.
     pub(crate) fn wait_for_http(&self, node: u16, line: &str, code: u16) -> String {
+        let request = format!("{line}\r\n\r\n");
         wait_for(line, || {
-            let mut stream = TcpStream::connect(self.status(node)).ok()?;
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            stream.write_all(format!("{line}\r\n\r\n").as_bytes()).ok()?;
-
-            let mut response = String::new();
-            stream.read_to_string(&mut response).ok()?;
+            let response =
+                http::exchange(self.servers.status_address(node), &request, PATIENCE).ok()?;
             response.starts_with(&format!("HTTP/1.1 {code} ")).then_some(response)
         })
     }
@@ -65,9 +55,9 @@ impl Site {
     pub(crate) fn command(&self, node: u16, secret: &str) -> Command {
         let mut kv = testkit::command(binary());
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
-        kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
+        kv.args(["--clients", &self.servers.client_address(node).to_string()]);
         kv.args(["--status", &self.status(node)]);
-        kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
+        kv.args(["--peers", &self.servers.peer_list(1..=3)]);
         kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug");
         kv
     }
@@ -81,7 +71,7 @@ impl Site {
     }
 
     fn say(&self, node: u16, line: &str) -> Option<Answer> {
-        Client::connect(("127.0.0.1", self.base + node), PATIENCE).ok()?.say(line).ok()
+        Client::connect(self.servers.client_address(node), PATIENCE).ok()?.say(line).ok()
     }
 
     pub(crate) fn wait_for_answer(&self, node: u16, line: &str, expected: &Answer) {
@@ -153,8 +143,7 @@ fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
     done("remove", &site.dir(3), &["--replica", "4"]);
     assert_eq!(restarted.wait(), 1);
     assert!(restarted.output().contains("was removed from the cluster"), "{}", restarted.output());
-    nodes[1].signal("TERM");
-    assert_eq!(nodes[1].wait(), 0);
+    nodes[1].stop();
     assert!(nodes.iter().all(|node| !node.output().contains(SECRET)));
 }
 
@@ -197,7 +186,7 @@ fn export_writes_only_the_backup_to_standard_output() {
     let of_stopped = done("export", &site.dir(1), &["-"]);
 
     for output in [of_running, of_stopped] {
-        let file = site.scratch.path().join("backup");
+        let file = site.servers.root().join("backup");
         fs::write(&file, &output.stdout).unwrap();
         assert_eq!(
             paxos::operations::backup::Backup::open(&file).unwrap().application(),
@@ -218,7 +207,7 @@ fn init_refuses_the_backup_of_another_application() {
     done("snapshot", &site.dir(1), &[]);
     nodes[0].kill();
     let log = site.dir(1).join("replica/data");
-    let file = site.scratch.path().join("backup");
+    let file = site.servers.root().join("backup");
     paxos::operations::backup::export_stopped_group(&log, None, Some("shard-store"), &file)
         .unwrap();
 
@@ -267,14 +256,14 @@ fn probes_and_paxosctl_follow_a_node_from_waiting_to_a_lost_quorum() {
     let second = site.start(2);
     let third = site.start(3);
     site.wait_for_http(1, "GET /readyz HTTP/1.1", 200);
-    done("health", site.scratch.path(), &[]);
+    done("health", site.servers.root(), &[]);
     done("health", &dir, &["--can-stop"]);
-    complaint(&ask("health", site.scratch.path(), &["--can-stop"]), 2);
+    complaint(&ask("health", site.servers.root(), &["--can-stop"]), 2);
 
     drop(third);
     // As after a clean shutdown.
     fs::remove_file(site.dir(3).join("admin.sock")).unwrap();
-    complaint(&ask("health", site.scratch.path(), &[]), 1);
+    complaint(&ask("health", site.servers.root(), &[]), 1);
     wait_for("a warning", || {
         let output = ask("health", &dir, &[]);
         (output.status.success() && text(&output).contains("replica 3\n")).then_some(())
@@ -306,9 +295,9 @@ fn status_port_limits_its_input_and_takes_no_admin_request() {
 #[ignore = "external: needs unshare"]
 fn one_name_with_a_record_per_node_gives_one_cluster() {
     let site = Site::new();
-    let hosts = site.scratch.path().join("hosts");
+    let hosts = site.servers.root().join("hosts");
     fs::write(&hosts, "127.0.0.1 ledger\n127.0.0.2 ledger\n127.0.0.3 ledger\n").unwrap();
-    let port = site.base + 101;
+    let port = site.servers.peer_address(1).port();
 
     let _nodes = [1, 2, 3].map(|node| {
         let mut kv = testkit::command("unshare");
@@ -316,7 +305,7 @@ fn one_name_with_a_record_per_node_gives_one_cluster() {
         kv.arg(r#"mount --bind "$0" /etc/hosts && exec "$@""#).arg(&hosts);
         kv.arg(binary()).args(["run", "--dir"]).arg(site.dir(node));
         kv.args(["--listen", &format!("127.0.0.{node}:{port}")]);
-        kv.args(["--clients", &format!("127.0.0.1:{}", site.base + node)]);
+        kv.args(["--clients", &site.servers.client_address(node).to_string()]);
         kv.args(["--peers", &format!("ledger:{port}")]);
         Process::spawn(kv.env("PAXOS_SECRET", SECRET).env("RESOLV_MULTI", "on"))
     });
@@ -335,7 +324,8 @@ fn cluster_founds_and_heals_without_udp_and_switches_its_transport_under_load() 
     let udp_ports = [1, 2, 3].map(|node| UdpSocket::bind(site.peer(node)).unwrap());
     let mut nodes = [1, 2, 3].map(|node| start(node, "tcp"));
     site.wait_for_voters(1, &[1, 2, 3]);
-    let writer = Writer::start("w", (1..=3).map(|node| site.base + node).collect());
+    let writer =
+        Writer::start("w", (1..=3).map(|node| site.servers.client_address(node).port()).collect());
     writer.wait_for_more(10);
 
     nodes[0].kill();

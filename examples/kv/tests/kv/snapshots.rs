@@ -189,7 +189,7 @@ fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot()
     cluster.leader();
     write(&cluster, 1, 1);
     cluster.wait_until_equal();
-    cluster.kill(3);
+    cluster.servers[3].kill();
     // Two images of 100 values, the log before and after a snapshot, and 4 MiB segments: one
     // active, one half trimmed, and spares.
     let bound = 2 * 2 * MIB + 2 * 2 * MIB + 6 * 4 * MIB;
@@ -210,7 +210,7 @@ fn lwm_1_the_disk_stays_bounded_and_a_replica_that_was_away_is_sent_a_snapshot()
     assert!(disk_bytes(&cluster.home(3)) < bound);
     // Each replica restarts from its own snapshot.
     for id in 1..=3 {
-        cluster.kill(id);
+        cluster.servers[id].kill();
     }
     for id in 1..=3 {
         start(&mut cluster, id);

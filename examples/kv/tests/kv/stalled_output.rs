@@ -2,12 +2,11 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 
 use resp_server::console::Queue;
-use testkit::{PATIENCE, Process, wait_for};
+use testkit::{Process, full_stream, wait_for};
 
 use crate::support::client::Answer;
 use crate::support::cluster::{Cluster, binary, start_kv};
@@ -19,25 +18,12 @@ fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Proce
     kv.spawn().unwrap().into()
 }
 
-/// Returns a stream whose buffer is full, like the socket of a hung log collector, and its reading
-/// end.
-fn full_stream() -> (OwnedFd, UnixStream) {
-    let (mut writer, reader) = UnixStream::pair().unwrap();
-    writer.set_nonblocking(true).unwrap();
-    let is_full = (0..1 << 20).any(|_| writer.write(&[b'\n'; 64]).is_err());
-    assert!(is_full);
-    writer.set_nonblocking(false).unwrap();
-    reader.set_read_timeout(Some(PATIENCE)).unwrap();
-    (writer.into(), reader)
-}
-
 fn serves_and_exits(cluster: &Cluster, kv: &mut Process, writes: usize) {
     let mut client = cluster.client(1);
     for _ in 0..writes {
         wait_for("a write", || (client.say("SET a 1").unwrap() == Answer::ok()).then_some(()));
     }
-    kv.signal("TERM");
-    assert_eq!(kv.wait(), 0);
+    kv.stop();
 }
 
 #[test]
@@ -73,7 +59,7 @@ fn a_trace_into_a_stalled_or_unopened_pipe_blocks_neither_serving_nor_exit() {
         let _reader =
             has_reader.then(|| File::options().read(true).write(true).open(&pipe).unwrap());
         cluster.start_with(1, &["--trace-out", pipe.to_str().unwrap()]);
-        let mut kv = cluster.processes[0].take().unwrap();
+        let mut kv = cluster.servers.remove(1).unwrap();
         serves_and_exits(&cluster, &mut kv, if has_reader { 300 } else { 1 });
         assert!(kv.output().contains("its reader is stalled"), "{}", kv.output());
     }

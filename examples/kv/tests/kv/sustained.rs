@@ -20,6 +20,8 @@ const VALUE_BYTES: u64 = 1024;
 const PIPELINE: u64 = 64;
 /// The election timeout of `kv`.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The heartbeat interval of `kv`.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a test size from the environment, or its default.
 fn size(name: &str, usual: u64) -> u64 {
@@ -232,7 +234,7 @@ fn left_behind(mut cluster: Cluster, keys: u64, more: &[&str]) -> Cluster {
     write(&mut cluster.client(1), 0..1);
     cluster.wait_until_equal();
     let applied = number(&cluster, "paxos", 3, "applied").unwrap();
-    cluster.kill(3);
+    cluster.servers[3].kill();
     cluster.leader();
     fill(&cluster, &[1, 2], keys);
     let trimmed = |id| number(&cluster, "paxos", id, "trimmed");
@@ -270,12 +272,12 @@ fn kill_the_receiver(cluster: Cluster, keys: u64, points: u64, more: &[&str]) ->
             (held >= bytes * part / (points * 1000)).then_some(Some((held, bytes)))
         });
         let Some((held, bytes)) = seen.0 else { break };
-        cluster.kill(3);
+        cluster.servers[3].kill();
         kills += 1;
         println!("killed at {held} of {bytes} bytes");
         last = held.max(last);
     }
-    if cluster.process(3).has_exited() {
+    if cluster.servers[3].has_exited() {
         cluster.start_with(3, more);
     }
     // The receiver may have been killed after it had the whole snapshot.
@@ -322,7 +324,7 @@ fn heartbeats(cluster: &Cluster, id: u16) -> [u64; 4] {
 /// Returns the statistics of `count` heartbeats after a restart with nothing to fetch. This is the
 /// machine's baseline delay.
 fn heartbeats_of_a_calm_start(cluster: &mut Cluster, id: u16, count: u64) -> [u64; 4] {
-    cluster.kill(id);
+    cluster.servers[id].kill();
     cluster.start(id);
     wait_long("as many heartbeats", || {
         number(cluster, "stats", id, "heartbeats_received").filter(|heard| *heard >= count)
@@ -345,7 +347,7 @@ fn come_back(is_loaded: bool, late: Duration) {
     let leader = cluster.leader();
     let away = if leader == 3 { 2 } else { 3 };
     let others: Vec<u16> = (1..=3).filter(|id| *id != away).collect();
-    cluster.kill(away);
+    cluster.servers[away].kill();
     let made = |id| number(&cluster, "snapshots", id, "snapshots_made");
     let before: Vec<_> = others.iter().map(|id| made(*id).unwrap()).collect();
     let mut load = Load::start(&cluster, &others, keys);
@@ -405,7 +407,7 @@ fn come_back(is_loaded: bool, late: Duration) {
 #[test]
 #[ignore = "load: takes 6 GiB of memory and 12 GiB of disk"]
 fn r36_gib_snapshot_on_an_idle_cluster_does_not_delay_heartbeats() {
-    come_back(false, Duration::from_millis(2));
+    come_back(false, HEARTBEAT_INTERVAL / 10);
 }
 
 #[test]

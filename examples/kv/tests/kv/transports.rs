@@ -25,8 +25,7 @@ fn a_cluster_goes_from_tcp_to_quic_replica_by_replica_and_loses_no_write() {
     writer.wait_for_more(30);
     for transport in ["tcp,quic", "quic,tcp", "quic"] {
         for id in cluster.ids() {
-            cluster.process(id).signal("TERM");
-            assert_eq!(cluster.process(id).wait(), 0);
+            cluster.servers[id].stop();
             cluster.start_with(id, &["--transport", transport]);
             wait_for("both peers", || (cluster.info(id, "connected_peers")? == "2").then_some(()));
             writer.wait_for_more(10);
@@ -45,13 +44,13 @@ fn a_cluster_goes_from_tcp_to_quic_replica_by_replica_and_loses_no_write() {
 
 #[test]
 fn plain_tcp_works_and_logs_a_warning() {
-    let mut cluster = over("tcp-plain");
+    let cluster = over("tcp-plain");
     let leader = cluster.leader();
     assert_eq!(cluster.client(leader).say("SET a b").unwrap(), Answer::ok());
     cluster.wait_until_equal();
     for id in cluster.ids() {
         assert_eq!(cluster.client(id).say("GET a").unwrap(), Answer::bulk("b"));
-        let output = cluster.process(id).output();
+        let output = cluster.servers[id].output();
         assert!(output.contains("links without TLS"), "{output}");
     }
 }

@@ -106,8 +106,7 @@ fn increment(home: &Path, base_port: u16) -> Answer {
     wait_for("a leader", || (client.say("SET ready 1").unwrap() == Answer::ok()).then_some(()));
     client.say("INCR n").unwrap();
     let count = client.say("GET n").unwrap();
-    process.signal("TERM");
-    assert_eq!(process.wait(), 0);
+    process.stop();
     count
 }
 

@@ -9,14 +9,12 @@ mod table;
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::Value;
 use server_kit::listen::{Protections, listen};
-use testkit::{Process, free_address, wait_for};
+use testkit::{Process, full_stream, wait_for};
 
 use crate::node::{FILES_MAX, Node, connect, get};
 use crate::table::SERVERS;
@@ -151,19 +149,10 @@ fn certificates_are_reloaded_and_reported_while_nobody_reads_the_log() {
     });
 }
 
-/// Returns a stream whose buffer is full, and its reading end.
-fn full_stream() -> (OwnedFd, UnixStream) {
-    let (mut writer, reader) = UnixStream::pair().unwrap();
-    writer.set_nonblocking(true).unwrap();
-    assert!((0..1 << 20).any(|_| writer.write(&[b'\n'; 64]).is_err()));
-    writer.set_nonblocking(false).unwrap();
-    (writer.into(), reader)
-}
-
 #[test]
 fn server_without_data_is_live_but_not_healthy() {
     on_each_server(|mut node| {
-        node.peers.extend([(); 2].map(|()| free_address().to_string()));
+        node.peers.extend([1, 2].map(|peer| node.servers.peer_address(peer).to_string()));
         let mut process = Process::spawn(&mut node.command());
         wait_for_status(node.status, "/livez", 200);
         wait_for_status(node.status, "/readyz", 503);
@@ -217,7 +206,7 @@ fn bad_settings_fail_the_start_before_a_node_exists() {
             let mut process = Process::spawn(node.command().env("PAXOS_LOG_FORMAT", log_format));
             assert_eq!(process.wait(), 1);
             assert!(process.output().contains(cause));
-            assert!(!fs::exists(node.dir.path().join("node/node.json")).unwrap());
+            assert!(!fs::exists(node.servers.root().join("node/node.json")).unwrap());
         };
 
         fails("xml", r#"PAXOS_LOG_FORMAT: expected "text" or "json""#);

@@ -10,8 +10,7 @@ use std::{env, fs};
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tempfile::TempDir;
-use testkit::{PATIENCE, free_address, wait_for};
+use testkit::{PATIENCE, Servers, free_address, http, wait_for};
 
 use crate::table::{SERVERS, Server};
 
@@ -40,23 +39,23 @@ pub(crate) struct Node {
     pub(crate) etcd_metrics: SocketAddr,
     /// The founders, of which this node is the first.
     pub(crate) peers: Vec<String>,
-    pub(crate) dir: TempDir,
+    pub(crate) servers: Servers,
     systemd: UnixDatagram,
 }
 
 impl Node {
     pub(crate) fn new(server: &'static Server) -> Self {
-        let dir = TempDir::new().unwrap();
-        let systemd = UnixDatagram::bind(dir.path().join("systemd")).unwrap();
+        let servers = Servers::new(0..3);
+        let systemd = UnixDatagram::bind(servers.root().join("systemd")).unwrap();
         systemd.set_nonblocking(true).unwrap();
 
         Self {
             server,
-            clients: free_address(),
-            status: free_address(),
+            clients: servers.client_address(0),
+            status: servers.status_address(0),
             etcd_metrics: free_address(),
-            peers: vec![free_address().to_string()],
-            dir,
+            peers: vec![servers.peer_address(0).to_string()],
+            servers,
             systemd,
         }
     }
@@ -67,8 +66,8 @@ impl Node {
         command
             .args(["-c", &script])
             .arg(PROGRAMS.join(self.server.program))
-            .current_dir(&self.dir)
-            .env("NOTIFY_SOCKET", self.dir.path().join("systemd"))
+            .current_dir(self.servers.root())
+            .env("NOTIFY_SOCKET", self.servers.root().join("systemd"))
             .env("PAXOS_DIR", "node")
             .env("PAXOS_LISTEN", &self.peers[0])
             .env("PAXOS_PEERS", self.peers.join(","))
@@ -125,11 +124,11 @@ impl Node {
     }
 
     pub(crate) fn has_tls(&self) -> bool {
-        self.dir.path().join("tls.pem").exists()
+        self.servers.root().join("tls.pem").exists()
     }
 
     pub(crate) fn write_pem(&self, text: &str) {
-        fs::write(self.dir.path().join("tls.pem"), text).unwrap();
+        fs::write(self.servers.root().join("tls.pem"), text).unwrap();
     }
 
     /// Makes a new certificate that of the server, of its clients and of their authority.
@@ -163,10 +162,6 @@ pub(crate) fn connect(address: SocketAddr) -> Option<TcpStream> {
 
 /// Returns the status and the whole response.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
-    let mut stream = connect(address)?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    Some((response.split(' ').nth(1)?.parse().ok()?, response))
+    let response = http::get(address, path).ok()?;
+    Some((http::status(&response)?, response))
 }

@@ -37,12 +37,12 @@ const FAULTS: [Fault; 10] = {
 pub(crate) fn inject(run: &Run, cluster: &mut Cluster, rng: &mut Rng) -> BTreeMap<Fault, usize> {
     let mut counts = BTreeMap::new();
     let mut first = FAULTS.iter();
-    while run.progress() < 1.0 || cluster.size() < HOSTS {
-        let joins_at = if cluster.size() == FOUNDERS { 0.15 } else { 0.5 };
-        if cluster.size() < HOSTS && run.progress() >= joins_at {
-            println!("{:>7.1?} host {} joins", run.started.elapsed(), cluster.size());
+    while run.progress() < 1.0 || cluster.size < HOSTS {
+        let joins_at = if cluster.size == FOUNDERS { 0.15 } else { 0.5 };
+        if cluster.size < HOSTS && run.progress() >= joins_at {
+            println!("{:>7.1?} host {} joins", run.started.elapsed(), cluster.size);
             cluster.add_host();
-            run.hosts.store(cluster.size(), Ordering::Relaxed);
+            run.hosts.store(cluster.size, Ordering::Relaxed);
         }
         // A long run also has faults that outlast the 10 s for which old versions are kept.
         let (calm_ms, fault_ms) = match first.len() {
@@ -54,7 +54,7 @@ pub(crate) fn inject(run: &Run, cluster: &mut Cluster, rng: &mut Rng) -> BTreeMa
         cluster.assert_running();
         let fault = *first.next().unwrap_or_else(|| rng.pick(&FAULTS));
         let length = Duration::from_millis(rng.between(200, fault_ms));
-        let host = rng.below(cluster.size() as u64) as usize;
+        let host = rng.below(cluster.size as u64) as usize;
         println!("{:>7.1?} {fault:?}, host {host}, for {length:?}", run.started.elapsed());
         apply(cluster, fault, host, Instant::now() + length, rng);
         *counts.entry(fault).or_default() += 1;
@@ -64,7 +64,7 @@ pub(crate) fn inject(run: &Run, cluster: &mut Cluster, rng: &mut Rng) -> BTreeMa
 
 fn apply(cluster: &mut Cluster, fault: Fault, host: usize, until: Instant, rng: &mut Rng) {
     let wait = || sleep(until.saturating_duration_since(Instant::now()));
-    let size = cluster.size();
+    let size = cluster.size;
     match fault {
         Fault::Kill | Fault::KillAll => {
             let hosts = if fault == Fault::Kill { host..host + 1 } else { 0..size };
@@ -73,9 +73,9 @@ fn apply(cluster: &mut Cluster, fault: Fault, host: usize, until: Instant, rng: 
             hosts.for_each(|host| cluster.start(host));
         }
         Fault::Pause => {
-            cluster.signal(host, "STOP");
+            cluster.hosts[host].signal("STOP");
             wait();
-            cluster.signal(host, "CONT");
+            cluster.hosts[host].signal("CONT");
         }
         Fault::Isolate => cut(cluster, wait, |from, to| from == host || to == host),
         Fault::CutLinks => cut(cluster, wait, |_, _| rng.chance(333)),

@@ -191,7 +191,7 @@ fn transactions_stay_strictly_serializable_under_faults_splits_and_moves() {
         snapshots.push(Connection::new(&run, database, Rng::new(seed)).insist(bank::snapshot));
     }
     check(&cluster, &history, &snapshots);
-    cluster.assert_no_panic();
+    assert_eq!(cluster.hosts.panics(), [], "hosts panicked");
     assert!(unlocked_after.is_some_and(|time| time <= UNLOCKED_WITHIN), "locks remained too long");
     assert!(transferred > 0 && !served.contains(&0), "a workload made no progress");
     assert!(placements.splits() > 0 && placements.moves() > 0, "no split or no move happened");

@@ -1,20 +1,18 @@
 //! Scheduled backups of a loaded cluster, each restored after every directory is deleted.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use paxos::Settings;
 use paxos::operations::backup::Progress;
 use paxos::operations::backup_store::{Destination, StoredBackup};
 use resp_client::{Client, Reply};
-use tempfile::TempDir;
-use testkit::{Minio, Process};
+use testkit::Minio;
 use tokio::runtime::Runtime;
 
 use crate::cluster::retry;
-use crate::process::{connect, free_base_port, host_command, turn, wait_for, wait_until_ready};
+use crate::process::{Cluster, READY, connect, wait_for};
 
 const ACCOUNTS: usize = 30;
 const FIRST_SHARDS: usize = 16;
@@ -22,13 +20,12 @@ const OPENING: i64 = 100;
 /// A time in 2100, in milliseconds.
 const DEADLINE: u64 = 4_102_444_800_123;
 
-fn start(dir: &Path, base: u16, variables: &[(&str, String)]) -> Vec<Process> {
-    let start = |number| {
-        let mut command = host_command(dir, base, number, 3);
+fn start(cluster: &mut Cluster, variables: &[(&str, String)]) {
+    for host in 1..=3 {
+        let mut command = cluster.command(host);
         command.args(["--split-bytes", "8192"]).envs(variables.to_vec());
-        Process::spawn(&mut command)
-    };
-    (1..=3).map(start).collect()
+        cluster.hosts.start(host, &mut command);
+    }
 }
 
 fn call(client: &mut Client, request: &str) -> Reply {
@@ -96,17 +93,22 @@ fn transfer(port: u16, is_over: &AtomicBool, commits: &AtomicUsize) {
 
 /// Grows the data during transfers, until shards have split and there are `count` new backups.
 /// Returns those, each with a number of transfers that were answered before it began.
-fn collect(base: u16, destination: &Destination, count: usize) -> Vec<(StoredBackup, usize)> {
+fn collect(
+    cluster: &Cluster,
+    destination: &Destination,
+    count: usize,
+) -> Vec<(StoredBackup, usize)> {
     let is_over = &AtomicBool::new(false);
     let commits = &AtomicUsize::new(0);
     let runtime = Runtime::new().unwrap();
     let list = || runtime.block_on(destination.list()).unwrap();
-    let mut client = connect(base + 1);
+    let mut client = cluster.client(1);
 
     thread::scope(|scope| {
         let _stop = SetOnDrop(is_over);
         for host in 1..=3 {
-            scope.spawn(move || transfer(base + host, is_over, commits));
+            let port = cluster.hosts.client_address(host).port();
+            scope.spawn(move || transfer(port, is_over, commits));
         }
         wait_for("a transfer", || (commits.load(Ordering::Relaxed) > 0).then_some(()));
 
@@ -135,11 +137,8 @@ fn collect(base: u16, destination: &Destination, count: usize) -> Vec<(StoredBac
 #[ignore = "external: needs minio"]
 #[expect(clippy::print_stdout, reason = "the summary of a long run")]
 fn backups_during_transfers_and_splits_restore_the_exact_total_from_a_bucket() {
-    let _turn = turn();
+    let mut cluster = Cluster::new(3);
     let count = env::var("BACKUPS").map_or(2, |text| text.parse().unwrap());
-    let scratch = TempDir::new().unwrap();
-    let dir = scratch.path().join("hosts");
-    let base = free_base_port();
 
     let minio = Minio::start();
     let mut variables = minio.variables();
@@ -148,28 +147,28 @@ fn backups_during_transfers_and_splits_restore_the_exact_total_from_a_bucket() {
     let options = Settings::default().with_vars(variables.clone()).unwrap().backup;
     let destination = Destination::open(Minio::URL, &options).unwrap();
 
-    let mut hosts = start(&dir, base, &variables);
-    hosts.iter_mut().for_each(wait_until_ready);
-    fill(&mut connect(base + 1));
-    let expected = other_keys(&mut connect(base + 1));
+    start(&mut cluster, &variables);
+    cluster.hosts.wait_until_ready(READY);
+    fill(&mut cluster.client(1));
+    let expected = other_keys(&mut cluster.client(1));
 
     let runtime = Runtime::new().unwrap();
-    for (backup, answered) in collect(base, &destination, count) {
-        hosts.clear();
-        fs::remove_dir_all(&dir).unwrap();
-        let address = format!("127.0.0.1:{}", base + 21);
-        let first = dir.join("1");
+    for (backup, answered) in collect(&cluster, &destination, count) {
+        cluster.hosts.kill_all();
+        (1..=3).for_each(|host| cluster.hosts.wipe(host));
+        let address = cluster.hosts.peer_address(1).to_string();
+        let first = cluster.hosts.dir(1);
         let progress = Progress::default();
         runtime
             .block_on(paxos::service::restore_stored(&backup, &first, &address, &progress))
             .unwrap();
 
         // A client that comes early must be refused, rather than see a part of the data.
-        hosts = start(&dir, base, &[]);
-        let connect = || Client::connect(("127.0.0.1", base + 2), testkit::PATIENCE).ok();
+        start(&mut cluster, &[]);
+        let connect = || Client::connect(cluster.hosts.client_address(2), testkit::PATIENCE).ok();
         let mut client = wait_for("the client port", connect);
         assert_eq!(balances(&mut client).iter().map(|balance| balance - OPENING).sum::<i64>(), 0);
-        hosts.iter_mut().for_each(wait_until_ready);
+        cluster.hosts.wait_until_ready(READY);
 
         let transfers: usize = retry(&mut client, "INCRBY transfers 0")[1..].parse().unwrap();
         assert!(transfers >= answered, "{transfers} of {answered} transfers");

@@ -1,8 +1,7 @@
 //! Clusters of three hosts, restarts and the command line.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 
 use resp_client::Client;
@@ -10,8 +9,7 @@ use tempfile::TempDir;
 use testkit::Process;
 
 use crate::process::{
-    check, connect, free_base_port, host_command, program, shown, start_host, turn, wait_for,
-    wait_until_ready,
+    Cluster, READY, check, connect, free_base_port, http, program, shown, turn, wait_for,
 };
 
 /// Repeats an idempotent request while leaders change, and returns its reply.
@@ -20,30 +18,16 @@ pub(crate) fn retry(client: &mut Client, request: &str) -> String {
     shown(&reply)
 }
 
-/// Returns the whole HTTP response.
-pub(crate) fn get(port: u16, path: &str) -> String {
-    http(port, "GET", path)
-}
-
-fn http(port: u16, method: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    write!(stream, "{method} {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
-}
-
 #[test]
 fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
     let demo = |flags: &[&str]| Process::spawn(program().arg("--data").arg(dir.path()).args(flags));
     let mut first = demo(&["--base-port", &base.to_string()]);
-    wait_until_ready(&mut first);
+    first.wait_until_ready(READY);
     assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
     assert_eq!(retry(&mut connect(base + 3), "MGET alice bob"), "['90' '10']");
     assert_eq!(fs::metadata(dir.path().join("secret")).unwrap().permissions().mode() & 0o077, 0);
-    assert!(get(base + 12, "/").starts_with("HTTP/1.0 200"));
+    assert!(http(base + 12, "GET", "/").starts_with("HTTP/1.0 200"));
     for (path, status) in [("/", "405"), ("/readyz", "405"), ("/other", "404")] {
         assert_eq!(http(base + 12, "POST", path).split(' ').nth(1), Some(status), "{path}");
     }
@@ -54,28 +38,26 @@ fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts()
     assert!(moved.output().contains(&format!("base port {base}")), "{}", moved.output());
 
     let mut second = demo(&[]);
-    wait_until_ready(&mut second);
+    second.wait_until_ready(READY);
     assert_eq!(retry(&mut connect(base + 2), "MGET alice bob"), "['90' '10']");
 }
 
 #[test]
 fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
-    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-    let mut hosts: Vec<_> = (1..=3).map(|host| start_host(dir.path(), base, host, 3)).collect();
-    hosts.iter_mut().for_each(wait_until_ready);
-    let mut client = connect(base + 1);
+    let mut cluster = Cluster::started(3);
+    let mut client = cluster.client(1);
     assert_eq!(retry(&mut client, "MSET alice 90 bob 10"), "OK");
 
-    hosts.truncate(1);
+    (2..=3).for_each(|host| cluster.hosts.kill(host));
     let mut is_counted = || retry(&mut client, "INFO").contains("shards_under_replicated:16");
     wait_for("the count of shards", || is_counted().then_some(()));
-    wait_for("the verdict", || get(base + 11, "/details").contains("<b>Down:</b>").then_some(()));
+    wait_for("the verdict", || cluster.page(1, "/details").contains("<b>Down:</b>").then_some(()));
     check(&mut client, "MULTI => OK\nSET a 1 => QUEUED\nSET b 1 => QUEUED");
     let reply = client.say("EXEC").unwrap();
     assert!(["UNKNOWN", "BUSY"].contains(&reply.error_word()), "{reply:?}");
     check(&mut client, "GET alice => -BUSY\nPING => PONG");
 
-    let _restarted = start_host(dir.path(), base, 2, 3);
+    cluster.start(2, &[]);
     assert_eq!(retry(&mut client, "MGET alice bob"), "['90' '10']");
     let written = retry(&mut client, "EXISTS a b");
     assert!(written == ":0" || (written == ":2" && reply.error_word() == "UNKNOWN"), "{written}");
@@ -83,50 +65,47 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
 
 #[test]
 fn hosts_found_a_cluster_and_heal_a_wiped_one_without_udp() {
-    let _turn = turn();
-    let dir = TempDir::new().unwrap();
-    let base = free_base_port();
-    let _udp_ports = [21, 22, 23].map(|port| UdpSocket::bind(("127.0.0.1", base + port)).unwrap());
-    let start = |host| {
-        Process::spawn(host_command(dir.path(), base, host, 3).env("PAXOS_TRANSPORT", "tcp"))
+    let mut cluster = Cluster::new(3);
+    let _udp_ports =
+        [1, 2, 3].map(|host| UdpSocket::bind(cluster.hosts.peer_address(host)).unwrap());
+    let start = |cluster: &mut Cluster, host| {
+        cluster.hosts.start(host, cluster.command(host).env("PAXOS_TRANSPORT", "tcp"));
     };
 
-    let mut hosts = [1, 2, 3].map(start);
-    hosts.iter_mut().for_each(wait_until_ready);
-    assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
+    (1..=3).for_each(|host| start(&mut cluster, host));
+    cluster.hosts.wait_until_ready(READY);
+    assert_eq!(retry(&mut cluster.client(1), "MSET alice 90 bob 10"), "OK");
 
-    hosts[0].kill();
-    fs::remove_dir_all(dir.path().join("1")).unwrap();
-    hosts[0] = start(1);
-    wait_until_ready(&mut hosts[0]);
-    wait_for("readiness", || get(base + 11, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
+    cluster.hosts.wipe(1);
+    start(&mut cluster, 1);
+    cluster.hosts.wait_until_ready(READY);
+    wait_for("readiness", || cluster.page(1, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
 
     // Every quorum now needs the rebuilt replicas.
-    hosts[1].kill();
-    assert_eq!(retry(&mut connect(base + 1), "MGET alice bob"), "['90' '10']");
+    cluster.hosts.kill(2);
+    assert_eq!(retry(&mut cluster.client(1), "MGET alice bob"), "['90' '10']");
 }
 
 #[test]
 fn a_host_whose_clock_is_off_refuses_requests_and_the_others_serve() {
-    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-    let mut hosts: Vec<_> = (1..=2).map(|host| start_host(dir.path(), base, host, 3)).collect();
-    let mut skewed = host_command(dir.path(), base, 3, 3);
-    let skewed = Process::spawn(skewed.args(["--clock-offset-ms", "60000"]));
-    hosts.iter_mut().for_each(wait_until_ready);
+    let mut cluster = Cluster::new(3);
+    (1..=2).for_each(|host| cluster.start(host, &[]));
+    let skewed = Process::spawn(cluster.command(3).args(["--clock-offset-ms", "60000"]));
+    cluster.hosts.wait_until_ready(READY);
     wait_for("the log line", || skewed.output().contains("refusing requests").then_some(()));
 
-    let reply = connect(base + 3).say("SET a 1").unwrap();
+    let reply = cluster.client(3).say("SET a 1").unwrap();
     assert_eq!(reply.error_word(), "BUSY");
     assert!(format!("{reply:?}").contains("synchronize the clocks"), "{reply:?}");
-    let is_reported = || retry(&mut connect(base + 3), "INFO").contains("health:refusing requests");
+    let is_reported = || retry(&mut cluster.client(3), "INFO").contains("health:refusing requests");
     wait_for("the health line", || is_reported().then_some(()));
-    assert!(get(base + 13, "/readyz").starts_with("HTTP/1.0 503"));
-    assert!(get(base + 13, "/livez").starts_with("HTTP/1.0 200"));
-    assert!(get(base + 13, "/metrics").contains("paxos_problem{name=\"clock_fault\""));
-    wait_for("readiness", || get(base + 11, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
-    assert_eq!(retry(&mut connect(base + 1), "GET a"), "nil");
-    assert_eq!(retry(&mut connect(base + 2), "SET a 2"), "OK");
-    assert!(!skewed.output().contains("shard-store: ready"), "{}", skewed.output());
+    assert!(cluster.page(3, "/readyz").starts_with("HTTP/1.0 503"));
+    assert!(cluster.page(3, "/livez").starts_with("HTTP/1.0 200"));
+    assert!(cluster.page(3, "/metrics").contains("paxos_problem{name=\"clock_fault\""));
+    wait_for("readiness", || cluster.page(1, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
+    assert_eq!(retry(&mut cluster.client(1), "GET a"), "nil");
+    assert_eq!(retry(&mut cluster.client(2), "SET a 2"), "OK");
+    assert!(!skewed.output().contains(READY), "{}", skewed.output());
 }
 
 #[test]
@@ -155,14 +134,10 @@ fn mistakes_get_an_error_and_create_nothing() {
 #[test]
 fn get_sees_the_writes_of_other_hosts_and_needs_no_command() {
     const READS: u64 = 200;
-    let _turn = turn();
-    let dir = TempDir::new().unwrap();
-    let base = free_base_port();
-    let mut hosts: Vec<_> = (1..=3).map(|host| start_host(dir.path(), base, host, 3)).collect();
-    hosts.iter_mut().for_each(wait_until_ready);
-    let mut clients = [1, 2, 3].map(|host| connect(base + host));
+    let cluster = Cluster::started(3);
+    let mut clients = [1, 2, 3].map(|host| cluster.client(host));
     let commands = || {
-        let metrics = get(base + 11, "/metrics");
+        let metrics = cluster.page(1, "/metrics");
         let line = metrics.lines().find(|line| line.starts_with("paxos_commands_applied"));
         line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };

@@ -5,7 +5,7 @@ use std::process::Command;
 use resp_client::Reply;
 use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY};
 
-use crate::process::{Single, check, check_pipelined};
+use crate::process::{Cluster, check, check_pipelined};
 
 /// It leaves no keys behind.
 const SCRIPT: &str = "
@@ -71,23 +71,23 @@ const SCRIPT: &str = "
 
 #[test]
 fn commands_have_redis_replies_alone_and_pipelined() {
-    let host = Single::start();
-    check(&mut host.client(), SCRIPT);
-    check_pipelined(&mut host.client(), SCRIPT);
+    let cluster = Cluster::started(1);
+    check(&mut cluster.client(1), SCRIPT);
+    check_pipelined(&mut cluster.client(1), SCRIPT);
 }
 
 #[test]
 fn recorded_clients_get_the_replies_of_redis() {
-    let host = Single::start();
+    let cluster = Cluster::started(1);
     for recording in [REDIS_PY, NODE_REDIS, IOREDIS] {
-        recording.replay(host.client());
+        recording.replay(cluster.client(1));
     }
 }
 
 #[test]
 fn a_pipeline_whose_replies_exceed_one_transaction_applies_each_command_once() {
-    let host = Single::start();
-    let (mut client, value) = (host.client(), "v".repeat(300 << 10));
+    let cluster = Cluster::started(1);
+    let (mut client, value) = (cluster.client(1), "v".repeat(300 << 10));
     assert_eq!(client.call(&["SET", "big", &value]).unwrap(), Reply::ok());
     client.send_raw("GET big\r\nINCR n\r\n".repeat(8).as_bytes()).unwrap();
     for count in 1..=8 {

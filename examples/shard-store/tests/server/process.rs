@@ -1,14 +1,13 @@
-//! Starts and stops `shard-store` processes, and checks their replies.
+//! The flags of `shard-store` processes, and checks of their replies.
 
-use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use resp_client::{Client, Reply};
-use tempfile::TempDir;
-use testkit::Process;
+use testkit::Servers;
 
+pub(crate) const READY: &str = "shard-store: ready";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
 
@@ -35,48 +34,59 @@ pub(crate) fn connect(port: u16) -> Client {
     Client::connect(("127.0.0.1", port), TIMEOUT).unwrap()
 }
 
-/// Starts host `number` of `founders`, with the ports that the demo would give it.
-pub(crate) fn start_host(dir: &Path, base: u16, number: u16, founders: u16) -> Process {
-    Process::spawn(&mut host_command(dir, base, number, founders))
+/// Returns the whole HTTP response.
+pub(crate) fn http(port: u16, method: &str, path: &str) -> String {
+    let request = format!("{method} {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n");
+    testkit::http::exchange(([127, 0, 0, 1], port).into(), &request, TIMEOUT).unwrap()
 }
 
-/// Returns the command that [`start_host`] starts.
-pub(crate) fn host_command(dir: &Path, base: u16, number: u16, founders: u16) -> Command {
-    let address = |port| format!("127.0.0.1:{}", base + port);
-    let peers: Vec<_> = (1..=founders).map(|host| address(20 + host)).collect();
-    let mut command = program();
-    command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
-    command.arg("--dir").arg(dir.join(number.to_string()));
-    command.args(["--clients", &address(number), "--listen", &address(20 + number)]);
-    command.args(["--peers", &peers.join(","), "--status", &address(10 + number)]);
-    command
-}
-
-pub(crate) fn wait_until_ready(host: &mut Process) {
-    wait_for("the ready line", || {
-        assert!(!host.has_exited(), "the host exited before it was ready");
-        host.output().contains("shard-store: ready").then_some(())
-    });
-}
-
-/// A ready cluster of one host, which holds all shards.
-pub(crate) struct Single {
-    port: u16,
-    _process: Process,
-    _dir: TempDir,
+/// The founders of a cluster, numbered from 1.
+pub(crate) struct Cluster {
+    pub(crate) hosts: Servers<u16>,
+    size: u16,
     _turn: MutexGuard<'static, ()>,
 }
 
-impl Single {
-    pub(crate) fn start() -> Self {
-        let (turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-        let mut process = start_host(dir.path(), base, 1, 1);
-        wait_until_ready(&mut process);
-        Self { port: base + 1, _process: process, _dir: dir, _turn: turn }
+impl Cluster {
+    /// Waits for the test's turn, and starts no host.
+    pub(crate) fn new(size: u16) -> Self {
+        Self { hosts: Servers::new(1..size + 1), size, _turn: turn() }
     }
 
-    pub(crate) fn client(&self) -> Client {
-        connect(self.port)
+    pub(crate) fn started(size: u16) -> Self {
+        let mut cluster = Self::new(size);
+        cluster.start_all(&[]);
+        cluster
+    }
+
+    pub(crate) fn command(&self, host: u16) -> Command {
+        let mut command = program();
+        command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
+        command.arg("--dir").arg(self.hosts.dir(host));
+        command.args(["--clients", &self.hosts.client_address(host).to_string()]);
+        command.args(["--listen", &self.hosts.peer_address(host).to_string()]);
+        command.args(["--peers", &self.hosts.peer_list(1..=self.size)]);
+        command.args(["--status", &self.hosts.status_address(host).to_string()]);
+        command
+    }
+
+    /// Kills a host if it runs, and starts it without waiting.
+    pub(crate) fn start(&mut self, host: u16, flags: &[&str]) {
+        self.hosts.start(host, self.command(host).args(flags));
+    }
+
+    /// Starts each host, and waits until all are ready.
+    pub(crate) fn start_all(&mut self, flags: &[&str]) {
+        (1..=self.size).for_each(|host| self.start(host, flags));
+        self.hosts.wait_until_ready(READY);
+    }
+
+    pub(crate) fn client(&self, host: u16) -> Client {
+        connect(self.hosts.client_address(host).port())
+    }
+
+    pub(crate) fn page(&self, host: u16, path: &str) -> String {
+        http(self.hosts.status_address(host).port(), "GET", path)
     }
 }
 

@@ -1,27 +1,21 @@
 //! Blocking commands, deadlines, and the password.
 
-use tempfile::TempDir;
-use testkit::Process;
-
-use crate::process::{
-    Single, check, check_pipelined, connect, free_base_port, host_command, shown, turn, wait_for,
-    wait_until_ready,
-};
+use crate::process::{Cluster, check, check_pipelined, shown, wait_for};
 
 #[test]
 fn a_blocked_client_gets_its_item_and_then_the_rest_of_its_pipeline() {
-    let host = Single::start();
-    let mut waiter = host.client();
+    let cluster = Cluster::started(1);
+    let mut waiter = cluster.client(1);
     // The earlier reply is sent when the wait begins.
     waiter.send_raw(b"PING\r\nBLMOVE jobs working LEFT LEFT 0\r\n").unwrap();
     assert_eq!(shown(&waiter.receive().unwrap()), "PONG");
     waiter.send_raw(b"BRPOP none working 0\r\n").unwrap();
 
-    let mut quitter = host.client();
+    let mut quitter = cluster.client(1);
     quitter.send_raw(b"PING\r\nBLPOP jobs 0\r\n").unwrap();
     assert_eq!(shown(&quitter.receive().unwrap()), "PONG");
     drop(quitter);
-    let mut client = host.client();
+    let mut client = cluster.client(1);
     wait_for("the disconnection", || {
         shown(&client.say("INFO clients").unwrap()).contains("connected_clients:2").then_some(())
     });
@@ -34,16 +28,9 @@ fn a_blocked_client_gets_its_item_and_then_the_rest_of_its_pipeline() {
 
 #[test]
 fn a_password_guards_every_command_and_a_stop_ends_waits_and_keeps_deadlines() {
-    let _turn = turn();
-    let dir = TempDir::new().unwrap();
-    let base = free_base_port();
-    let start = || {
-        let mut host = Process::spawn(host_command(dir.path(), base, 1, 1).arg("--requirepass=pw"));
-        wait_until_ready(&mut host);
-        (host, connect(base + 1))
-    };
-
-    let (mut host, mut client) = start();
+    let mut cluster = Cluster::new(1);
+    cluster.start_all(&["--requirepass=pw"]);
+    let mut client = cluster.client(1);
     check_pipelined(
         &mut client,
         "SET a 1 => -NOAUTH
@@ -62,10 +49,11 @@ fn a_password_guards_every_command_and_a_stop_ends_waits_and_keeps_deadlines() {
     );
     client.send_raw(b"PING\r\nBLPOP none 0\r\n").unwrap();
     assert_eq!(shown(&client.receive().unwrap()), "PONG");
-    assert!(host.terminate().success());
+    cluster.hosts[1].stop();
     assert_eq!(shown(&client.receive().unwrap()), "-BUSY");
 
-    let (_host, mut client) = start();
+    cluster.start_all(&["--requirepass=pw"]);
+    let mut client = cluster.client(1);
     check(&mut client, "AUTH pw => OK\nLPOP lasting => 'a'\nEXPIRETIME lasting => :4000000000");
     wait_for("the sweep", || {
         shown(&client.say("INFO").unwrap()).contains("keys:1\\r").then_some(())

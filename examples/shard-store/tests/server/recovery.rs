@@ -1,7 +1,6 @@
 //! Forced recovery of shards and their map, and then of the whole cluster.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -11,11 +10,10 @@ use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
 use paxos::storage::WalOptions;
 use paxos::types::cluster::{GroupId, ReplicaId};
-use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::cluster::retry;
-use crate::process::{connect, free_base_port, start_host, turn, wait_for, wait_until_ready};
+use crate::process::{Cluster, wait_for};
 
 fn ask(host: &Path, request: &Request) -> Answer {
     let mut stream = UnixStream::connect(host.join("admin.sock")).unwrap();
@@ -28,48 +26,38 @@ fn ask(host: &Path, request: &Request) -> Answer {
 
 /// Takes a host out of a group, and waits until it has deleted its replica.
 fn leave(dir: &Path, host: u16, group: u64) {
-    let dir = dir.join(host.to_string());
     let group = GroupId::new(group);
     let request = Box::new(Request::Change(ChangeRequest::Remove { id: ReplicaId::new(host) }));
     let request = Request::InGroup { group, request };
     wait_for("the move", || {
-        ask(&dir, &request);
-        let Answer::Groups(report) = ask(&dir, &Request::Groups) else { return None };
+        ask(dir, &request);
+        let Answer::Groups(report) = ask(dir, &Request::Groups) else { return None };
         report.groups.iter().all(|replica| replica.group != group).then_some(())
     });
 }
 
 #[test]
 fn store_serves_again_after_either_forced_recovery() {
-    let _turn = turn();
-    let dir = TempDir::new().unwrap();
-    let dir = dir.path();
-    let base = free_base_port();
-    let start = || {
-        let mut hosts = [1, 2, 3].map(|host| start_host(dir, base, host, 3));
-        hosts.iter_mut().for_each(wait_until_ready);
-        hosts
-    };
-    let mut hosts = start();
+    let mut cluster = Cluster::started(3);
 
     // The map and the shard of `b` will have one survivor, and the shard of `a` none. A drained host
     // keeps the store from rebalancing them.
-    ask(&dir.join("2"), &Request::Drain);
+    ask(&cluster.hosts.dir(2), &Request::Drain);
     for (host, group) in [(2, 1), (1, 5), (1, 17), (2, 17)] {
-        leave(dir, host, group);
+        leave(&cluster.hosts.dir(host), host, group);
     }
-    assert_eq!(retry(&mut connect(base + 1), "SET a 1"), "OK");
-    assert_eq!(retry(&mut connect(base + 1), "SET b 2"), "OK");
-    hosts[2].kill();
+    assert_eq!(retry(&mut cluster.client(1), "SET a 1"), "OK");
+    assert_eq!(retry(&mut cluster.client(1), "SET b 2"), "OK");
+    cluster.hosts.kill(3);
 
     let mut request = RecoveryRequest::default();
     request.confirmed = true;
     request.allow_empty = true;
     let request = Request::RecoverGroups(request);
-    let mut client = connect(base + 1);
+    let mut client = cluster.client(1);
     let mut lost = BTreeSet::new();
     wait_for("the recovery", || {
-        let Answer::LostGroups(reports) = ask(&dir.join("1"), &request) else { return None };
+        let Answer::LostGroups(reports) = ask(&cluster.hosts.dir(1), &request) else { return None };
         lost.extend(reports.iter().map(|report| report.group));
         (lost.len() == 3 && reports.is_empty()).then_some(())
     });
@@ -77,15 +65,17 @@ fn store_serves_again_after_either_forced_recovery() {
 
     // Host 1 is the next survivor, so it needs a vote in each group.
     wait_for("the new replicas", || {
-        let Answer::Groups(report) = ask(&dir.join("1"), &Request::Groups) else { return None };
+        let Answer::Groups(report) = ask(&cluster.hosts.dir(1), &Request::Groups) else {
+            return None;
+        };
         let voting = report.groups.iter().filter(|group| group.voters.contains(&report.replica));
         (voting.count() == report.total).then_some(())
     });
-    assert_eq!(retry(&mut connect(base + 2), "MSET a 3 b 4"), "OK");
-    drop(hosts);
+    assert_eq!(retry(&mut cluster.client(2), "MSET a 3 b 4"), "OK");
+    cluster.hosts.kill_all();
 
     let progress = Progress::default();
-    let inspect = || Survivors::inspect(&dir.join("1"), &[], &progress).unwrap();
+    let inspect = || Survivors::inspect(&cluster.hosts.dir(1), &[], &progress).unwrap();
     let groups = inspect().groups().to_vec();
     // A tool may call it from `#[tokio::main]`.
     let survivors = Runtime::new().unwrap().block_on(async { inspect() });
@@ -93,11 +83,9 @@ fn store_serves_again_after_either_forced_recovery() {
 
     let options = WalOptions { segment_bytes: 256 << 10, ..WalOptions::default() };
     survivors.recover(options, false, &progress).unwrap();
-    for host in ["2", "3"] {
-        fs::remove_dir_all(dir.join(host)).unwrap();
-    }
+    (2..=3).for_each(|host| cluster.hosts.wipe(host));
 
-    let _hosts = start();
-    assert_eq!(retry(&mut connect(base + 3), "MGET a b"), "['3' '4']");
-    assert_eq!(retry(&mut connect(base + 2), "MSET a 5 b 6"), "OK");
+    cluster.start_all(&[]);
+    assert_eq!(retry(&mut cluster.client(3), "MGET a b"), "['3' '4']");
+    assert_eq!(retry(&mut cluster.client(2), "MSET a 5 b 6"), "OK");
 }

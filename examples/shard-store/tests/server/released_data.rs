@@ -7,27 +7,23 @@ use std::path::Path;
 use paxos::operations::backup::Progress;
 use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::restore_stored;
-use testkit::Process;
 use tokio::runtime::Runtime;
 
 use crate::cluster::retry;
-use crate::process::{
-    check, connect, free_base_port, host_command, start_host, turn, wait_for, wait_until_ready,
-};
+use crate::process::{Cluster, READY, check, wait_for};
 
 const ARCHIVE: &str = "../../tests/compat/fixtures/3a366149/shard-store.tar.gz";
 const BACKUP_ARCHIVE: &str = "../../tests/compat/fixtures/fd3efc71/shard-store.tar.gz";
 
 #[test]
 fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
-    let _turn = turn();
+    let mut cluster = Cluster::new(1);
     let dir = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
+    cluster.hosts = cluster.hosts.with_root(dir);
 
-    let base = free_base_port();
-    let mut host =
-        Process::spawn(host_command(dir.path(), base, 1, 1).env("PAXOS_AUTO_RAISE", "false"));
-    wait_until_ready(&mut host);
-    let mut client = connect(base + 1);
+    cluster.hosts.start(1, cluster.command(1).env("PAXOS_AUTO_RAISE", "false"));
+    cluster.hosts.wait_until_ready(READY);
+    let mut client = cluster.client(1);
 
     assert_eq!(retry(&mut client, "DBSIZE"), ":8");
     assert_eq!(retry(&mut client, "MGET alice bob"), "['-20' '20']");
@@ -46,12 +42,11 @@ fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
 
     assert_eq!(retry(&mut client, "MSET log:0 first snapshot:5 last"), "OK");
     assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
-    assert!(host.terminate().success(), "{}", host.output());
+    cluster.hosts[1].stop();
 
     // At level 1 the two small shards are merged.
-    let mut host = start_host(dir.path(), base, 1, 1);
-    wait_until_ready(&mut host);
-    let mut client = connect(base + 1);
+    cluster.start_all(&[]);
+    let mut client = cluster.client(1);
     wait_for("16 shards", || retry(&mut client, "INFO").contains("shards:16").then_some(()));
     check(&mut client, "SELECT 1 => OK");
     assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
@@ -60,21 +55,20 @@ fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
 
 #[test]
 fn released_backup_restores_its_keys_and_deadlines() {
-    let _turn = turn();
+    let mut cluster = Cluster::new(1);
     let dir = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(BACKUP_ARCHIVE));
-    let base = free_base_port();
+    cluster.hosts = cluster.hosts.with_root(dir);
 
     let restore = async {
-        let url = format!("file://{}/backups", dir.path().display());
+        let url = format!("file://{}/backups", cluster.hosts.root().display());
         let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
-        let address = format!("127.0.0.1:{}", base + 21);
-        restore_stored(&backup, &dir.path().join("1"), &address, &Progress::default()).await
+        let address = cluster.hosts.peer_address(1).to_string();
+        restore_stored(&backup, &cluster.hosts.dir(1), &address, &Progress::default()).await
     };
     Runtime::new().unwrap().block_on(restore).unwrap();
 
-    let mut host = start_host(dir.path(), base, 1, 1);
-    wait_until_ready(&mut host);
-    let mut client = connect(base + 1);
+    cluster.start_all(&[]);
+    let mut client = cluster.client(1);
 
     assert_eq!(retry(&mut client, "DBSIZE"), ":4");
     assert_eq!(retry(&mut client, "MGET left right deleted expiring"), "['l' 'r' nil 'e']");

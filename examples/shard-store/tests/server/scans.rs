@@ -2,7 +2,7 @@
 
 use resp_client::{Client, Reply};
 
-use crate::process::{Single, check, shown};
+use crate::process::{Cluster, check, shown};
 
 /// Runs a `SCAN` to its end, and returns the keys in the order received.
 fn scan(client: &mut Client, options: &str) -> Vec<String> {
@@ -22,8 +22,8 @@ fn scan(client: &mut Client, options: &str) -> Vec<String> {
 
 #[test]
 fn scans_return_each_key_once_in_both_databases() {
-    let host = Single::start();
-    let mut client = host.client();
+    let cluster = Cluster::started(1);
+    let mut client = cluster.client(1);
     let names: Vec<_> = (10..50).map(|number| format!("k{number}")).collect();
     for database in [0, 1] {
         check(&mut client, &format!("SELECT {database} => OK\nMSET {} v => OK", names.join(" v ")));

@@ -5,7 +5,7 @@ use std::thread;
 use resp_client::Reply;
 use shard_store::key::{Database, even_boundaries};
 
-use crate::process::{Single, check, check_pipelined};
+use crate::process::{Cluster, check, check_pipelined};
 
 #[test]
 fn alice_and_bob_are_on_different_shards() {
@@ -19,8 +19,8 @@ fn alice_and_bob_are_on_different_shards() {
 #[test]
 fn exec_applies_nothing_after_a_conflict_or_a_refused_command() {
     const TRANSFER: &str = "MULTI => OK\nDECR alice => QUEUED\nINCR bob => QUEUED";
-    let host = Single::start();
-    let (mut client, mut other) = (host.client(), host.client());
+    let cluster = Cluster::started(1);
+    let (mut client, mut other) = (cluster.client(1), cluster.client(1));
     check(&mut client, "MSET alice 10 bob 0 => OK\nWATCH alice => OK");
     check(&mut other, "INCR alice => :11");
     check(&mut client, TRANSFER);
@@ -56,23 +56,23 @@ fn exec_applies_nothing_after_a_conflict_or_a_refused_command() {
 
 #[test]
 fn a_transaction_that_is_too_large_is_refused_whole() {
-    let host = Single::start();
+    let cluster = Cluster::started(1);
     let value = "v".repeat(300 << 10);
     let sets = format!("SET alice {value} => QUEUED\n").repeat(4);
     let script = format!(
         "MULTI => OK\n{sets}SET bob 1 => QUEUED\nEXEC => -TOOLARGE\nEXISTS alice bob => :0"
     );
-    check(&mut host.client(), &script);
-    check_pipelined(&mut host.client(), &sets.replace("QUEUED", "OK"));
+    check(&mut cluster.client(1), &script);
+    check_pipelined(&mut cluster.client(1), &sets.replace("QUEUED", "OK"));
 }
 
 #[test]
 fn concurrent_transfers_keep_the_total_in_every_read() {
-    let host = Single::start();
-    let mut reader = host.client();
+    let cluster = Cluster::started(1);
+    let mut reader = cluster.client(1);
     check(&mut reader, "MSET alice 100 bob 0 => OK");
     let writers = [("alice", "bob"), ("bob", "alice")].map(|(source, target)| {
-        let mut client = host.client();
+        let mut client = cluster.client(1);
         thread::spawn(move || {
             for _ in 0..20 {
                 let script =

@@ -2,12 +2,11 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::process::Command;
 
 use paxos::operations::admin::{Answer, Request};
 use tempfile::TempDir;
-use testkit::{Process, eventually};
+use testkit::{Servers, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use topics::kafka::{
     Call, CreatableConfig, CreatableTopic, CreateTopicsRequest, DeletableTopic,
@@ -17,8 +16,6 @@ use topics::kafka::{
 use crate::client::Client;
 
 const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
-/// Each broker has a port for clients, one for probes and one for peers.
-const PORTS: usize = 3;
 
 /// Limits the clusters that run at once, because a loaded machine causes elections.
 static TURNS: Semaphore = Semaphore::const_new(3);
@@ -58,11 +55,11 @@ pub fn delete_request(topic: &str) -> DeleteTopicsRequest {
 /// The brokers, which are killed on drop.
 #[derive(Debug)]
 pub struct Cluster {
-    processes: Vec<Option<Process>>,
+    /// Their directories, ports and processes.
+    pub brokers: Servers,
     /// The further flags of each broker that starts from now on.
     pub flags: Vec<String>,
-    first_port: usize,
-    root: TempDir,
+    size: usize,
     _turn: SemaphorePermit<'static>,
 }
 
@@ -80,82 +77,51 @@ impl Cluster {
         cluster
     }
 
-    /// Reserves ports for brokers whose directories are in `root`, and starts none.
+    /// Returns brokers whose directories are in `root`, and starts none.
     pub async fn stopped(root: TempDir, brokers: usize, flags: &[&str]) -> Self {
         Self {
             _turn: TURNS.acquire().await.unwrap(),
-            processes: (0..brokers).map(|_| None).collect(),
+            brokers: Servers::new(0..brokers).with_root(root),
             flags: flags.iter().map(ToString::to_string).collect(),
-            first_port: testkit::free_ports((brokers * PORTS) as u16).into(),
-            root,
+            size: brokers,
         }
     }
 
     /// Waits until each broker that was started has been ready.
     pub async fn ready(&mut self) {
-        for process in self.processes.iter_mut().flatten() {
-            let is_ready = async || {
-                assert!(!process.has_exited(), "the broker exited: {}", process.output());
-                process.output().contains("topics: ready").then_some(())
-            };
+        for broker in self.brokers.started() {
+            let is_ready = async || self.brokers[broker].is_ready("topics: ready").then_some(());
             eventually("the ready line", is_ready).await;
         }
     }
 
     /// Returns a broker's address for clients.
     pub fn address(&self, broker: usize) -> String {
-        self.address_of(broker, 0)
-    }
-
-    /// Returns a broker's address for probes.
-    pub fn status_address(&self, broker: usize) -> String {
-        self.address_of(broker, 1)
+        self.brokers.client_address(broker).to_string()
     }
 
     /// Returns a broker's address for peers.
     pub fn peer_address(&self, broker: usize) -> String {
-        self.address_of(broker, 2)
+        self.brokers.peer_address(broker).to_string()
     }
 
     /// Returns the broker that has this client port.
     pub fn index_of(&self, port: i32) -> usize {
-        (usize::try_from(port).unwrap() - self.first_port) / PORTS
-    }
-
-    /// Returns a broker's directory.
-    pub fn dir(&self, broker: usize) -> PathBuf {
-        self.root.path().join(broker.to_string())
-    }
-
-    /// Returns the process of a broker that has not been killed.
-    pub fn process(&mut self, broker: usize) -> &mut Process {
-        self.processes[broker].as_mut().unwrap()
-    }
-
-    /// Sends SIGKILL to a broker, and waits for its exit.
-    pub fn kill(&mut self, broker: usize) {
-        self.processes[broker] = None;
+        usize::try_from(port - i32::from(self.brokers.client_address(0).port())).unwrap()
     }
 
     /// Kills a broker if it runs, and starts it without waiting.
     pub fn restart(&mut self, broker: usize) {
-        self.kill(broker);
-
-        let peers: Vec<_> = (0..self.processes.len()).map(|peer| self.peer_address(peer)).collect();
         let mut command = program();
-        command.args(["run", "--peers", &peers.join(","), "--listen", &peers[broker]]);
-        command.args([
-            "--clients",
-            &self.address(broker),
-            "--status",
-            &self.status_address(broker),
-        ]);
-        command.arg("--dir").arg(self.dir(broker)).args(&self.flags);
-        if peers.len() == 1 {
+        command.args(["run", "--peers", &self.brokers.peer_list(0..self.size)]);
+        command.args(["--listen", &self.peer_address(broker), "--clients", &self.address(broker)]);
+        command.args(["--status", &self.brokers.status_address(broker).to_string()]);
+        command.arg("--dir").arg(self.brokers.dir(broker)).args(&self.flags);
+        if self.size == 1 {
             // A lone broker has no elections, so only a slow disk could fail a request.
             command.env("PAXOS_REQUEST_TIMEOUT", "60s");
         }
-        self.processes[broker] = Some(Process::spawn(&mut command));
+        self.brokers.start(broker, &mut command);
     }
 
     /// Connects to a broker, once it listens.
@@ -170,7 +136,7 @@ impl Cluster {
 
     /// Sends a request to a broker's admin socket.
     pub fn admin(&self, broker: usize, request: &Request) -> Answer {
-        let mut stream = UnixStream::connect(self.dir(broker).join("admin.sock")).unwrap();
+        let mut stream = UnixStream::connect(self.brokers.dir(broker).join("admin.sock")).unwrap();
         stream.write_all(request.to_line().as_bytes()).unwrap();
 
         let lines = BufReader::new(stream).lines();
@@ -183,7 +149,7 @@ impl Cluster {
         let topics = vec![new_topic(name, partitions, configs)];
         let request = CreateTopicsRequest { topics, ..Default::default() };
         let create = async || {
-            let result = self.call(self.first_running(), &request).await.topics.remove(0);
+            let result = self.call(self.brokers.started()[0], &request).await.topics.remove(0);
             match result.error_code {
                 ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS => Some(()),
                 ErrorCode::REQUEST_TIMED_OUT => None,
@@ -201,20 +167,12 @@ impl Cluster {
             let partition =
                 topics[0].partitions.iter().find(|partition| partition.index == index)?;
             let leader = brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
-            Some(self.index_of(leader.port)).filter(|leader| self.processes[*leader].is_some())
+            Some(self.index_of(leader.port)).filter(|leader| self.brokers.is_started(*leader))
         };
         let confirm = async || {
-            let leader = ask(self.first_running()).await?;
+            let leader = ask(self.brokers.started()[0]).await?;
             (ask(leader).await? == leader).then_some(leader)
         };
         eventually("a leader", confirm).await
-    }
-
-    fn first_running(&self) -> usize {
-        self.processes.iter().position(Option::is_some).unwrap()
-    }
-
-    fn address_of(&self, broker: usize, purpose: usize) -> String {
-        format!("127.0.0.1:{}", self.first_port + broker * PORTS + purpose)
     }
 }

@@ -255,14 +255,14 @@ async fn a_new_coordinator_keeps_members_and_finishes_their_rebalance() {
     // A paused coordinator finds a request waiting when it resumes.
     let paused = router.coordinator().await;
     let mut client = cluster.client(paused).await;
-    cluster.process(paused).signal("STOP");
+    cluster.brokers[paused].signal("STOP");
     let router = Router { cluster: &cluster, bootstrap: (paused + 1) % 3 };
     assert_eq!(router.heartbeat(&first).await, ErrorCode::NONE);
     assert_eq!(router.committed().await, 10);
     assert_eq!(router.commit(&first, 20).await, ErrorCode::NONE);
 
     client.send(&fetch_request()).await.unwrap();
-    cluster.process(paused).signal("CONT");
+    cluster.brokers[paused].signal("CONT");
     let response = client.receive::<OffsetFetchRequest>().await.unwrap();
     let result = &response.topics[0].partitions[0];
     assert!(result.offset == 20 || RETRIABLE.contains(&result.error_code), "{result:?}");
@@ -274,7 +274,7 @@ async fn a_new_coordinator_keeps_members_and_finishes_their_rebalance() {
         group = router.await_state("PreparingRebalance") => group,
     };
     let killed = router.coordinator().await;
-    cluster.kill(killed);
+    cluster.brokers.kill(killed);
 
     let router = Router { cluster: &cluster, bootstrap: (killed + 1) % 3 };
     assert_eq!(router.heartbeat(&first).await, ErrorCode::REBALANCE_IN_PROGRESS);
@@ -482,8 +482,8 @@ async fn no_record_written_after_a_restore_is_skipped() {
     let answer = cluster.admin(0, &AdminRequest::Backup { url: Some(url.into()) });
     assert!(matches!(answer, Answer::BackedUp(_)), "{answer:?}");
 
-    cluster.kill(0);
-    let dir = cluster.dir(0);
+    cluster.brokers.kill(0);
+    let dir = cluster.brokers.dir(0);
     std::fs::remove_dir_all(&dir).unwrap();
     let backup = StoredBackup::find(url, &paxos::Settings::default().backup).await.unwrap();
     paxos::service::restore_stored(&backup, &dir, &cluster.peer_address(0), &Progress::default())

@@ -120,7 +120,7 @@ async fn released_backup_restores_its_records_producers_offsets_and_topics() {
 
     let cluster = Cluster::stopped(TempDir::new().unwrap(), 1, &FLAGS).await;
     let address = cluster.peer_address(0);
-    restore_stored(&backup, &cluster.dir(0), &address, &Progress::default()).await.unwrap();
+    restore_stored(&backup, &cluster.brokers.dir(0), &address, &Progress::default()).await.unwrap();
 
     start_and_check(cluster, 1).await;
 }

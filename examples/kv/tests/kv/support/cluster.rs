@@ -1,4 +1,4 @@
-//! Helpers that start, observe and kill `kv` processes.
+//! The flags of `kv` processes, and clients that observe them.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::OnceLock;
 
-use tempfile::TempDir;
-use testkit::{PATIENCE, Process, cargo_build, wait_for};
+use testkit::{PATIENCE, Process, Servers, cargo_build, wait_for};
 
 use crate::run::SECRET;
 use crate::support::client::{Answer, Client};
@@ -48,26 +47,20 @@ pub(crate) fn start_kv<A: AsRef<OsStr>>(arguments: &[A]) -> Process {
 /// A cluster's directories and the replicas that are running.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    scratch: TempDir,
-    base_port: u16,
+    pub(crate) servers: Servers<u16>,
+    /// The highest id, which is at most nine.
+    pub(crate) replicas: u16,
     /// Whether the replicas use `kv serve` instead of `kv run`.
     is_laid_out: bool,
     /// The `PAXOS_*` variables of each later start.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
-    /// Replica i's process is at index i - 1.
-    pub(crate) processes: Vec<Option<Process>>,
 }
 
 impl Cluster {
-    /// Reserves the ports of a cluster of `kv run`.
+    /// Returns a cluster of `kv run`, and starts no replica.
     pub(crate) fn new(replicas: u16) -> Self {
-        Self {
-            scratch: tempfile::tempdir().unwrap(),
-            base_port: free_base_port(),
-            is_laid_out: false,
-            settings: Vec::new(),
-            processes: (0..replicas).map(|_| None).collect(),
-        }
+        let servers = Servers::new(1..10).with_dir_prefix("c/");
+        Self { servers, replicas, is_laid_out: false, settings: Vec::new() }
     }
 
     /// Starts a cluster of `kv run`, and waits until it is founded.
@@ -90,7 +83,7 @@ impl Cluster {
             "--replicas",
             &replicas.to_string(),
             "--base-port",
-            &cluster.base_port.to_string(),
+            &cluster.port(0).to_string(),
         ]);
         assert!(output.status.success(), "{output:?}");
         cluster
@@ -104,21 +97,21 @@ impl Cluster {
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
-        1..=self.processes.len() as u16
+        1..=self.replicas
     }
 
     /// Returns a replica's directory.
     pub(crate) fn home(&self, id: u16) -> PathBuf {
-        self.scratch.path().join("c").join(id.to_string())
+        self.servers.dir(id)
     }
 
     /// Returns a scratch directory outside the replicas' directories.
     pub(crate) fn scratch(&self) -> &Path {
-        self.scratch.path()
+        self.servers.root()
     }
 
     pub(crate) fn port(&self, id: u16) -> u16 {
-        self.base_port + id
+        self.servers.client_address(1).port() - 1 + id
     }
 
     pub(crate) fn start(&mut self, id: u16) {
@@ -131,24 +124,13 @@ impl Cluster {
         if self.is_laid_out {
             kv.arg("serve").arg(self.home(id));
         } else {
-            let peer = |id| format!("127.0.0.1:{}", self.port(id) + testkit::PEER_PORT_OFFSET);
-            let peers: Vec<_> = self.ids().map(peer).collect();
             kv.args(["run", "--dir"]).arg(self.home(id)).env("PAXOS_SECRET", SECRET);
-            kv.args(["--listen", &peer(id), "--peers", &peers.join(",")]);
-            kv.args(["--clients", &format!("127.0.0.1:{}", self.port(id))]);
+            kv.args(["--listen", &self.servers.peer_address(id).to_string()]);
+            kv.args(["--peers", &self.servers.peer_list(self.ids())]);
+            kv.args(["--clients", &self.servers.client_address(id).to_string()]);
         }
 
-        let process = Process::spawn(kv.args(more).envs(self.settings.iter().copied()));
-        self.processes[usize::from(id) - 1] = Some(process);
-    }
-
-    pub(crate) fn process(&mut self, id: u16) -> &mut Process {
-        self.processes[usize::from(id) - 1].as_mut().unwrap()
-    }
-
-    /// Kills a replica with SIGKILL.
-    pub(crate) fn kill(&mut self, id: u16) {
-        self.process(id).kill();
+        self.servers.start(id, kv.args(more).envs(self.settings.iter().copied()));
     }
 
     /// Connects to a replica, waiting until it accepts.

@@ -84,7 +84,7 @@ async fn bad_input_closes_only_its_connection(cluster: &mut Cluster) {
         let mut rest = &received[..];
         assert_eq!(rest.read_u32().await.unwrap() as usize, rest.len(), "one whole response");
     }
-    cluster.process(0).wait_for_output("without SASL");
+    cluster.brokers[0].wait_for_output("without SASL");
     wait_for_metric(cluster, "topics_invalid_requests_total 5").await;
 
     // Together these announce 3 GiB, and must not hold up a request that needs all three pools.
@@ -107,10 +107,10 @@ async fn stop_answers_a_waiting_fetch(cluster: &mut Cluster) {
     client.send(&fetch_request(603)).await.unwrap();
     wait_for_metric(cluster, "topics_requests_total 1").await;
 
-    cluster.process(0).signal("TERM");
+    cluster.brokers[0].signal("TERM");
     client.receive::<FetchRequest>().await.unwrap();
     drop(client);
-    assert_eq!(cluster.process(0).wait(), 0);
+    assert_eq!(cluster.brokers[0].wait(), 0);
 }
 
 async fn clients_are_limited(cluster: &mut Cluster) {
@@ -131,7 +131,7 @@ async fn clients_are_limited(cluster: &mut Cluster) {
 
 async fn tls_is_served_and_not_dropped_by_mistake(cluster: &mut Cluster) {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let file = cluster.dir(0).with_file_name("identity.pem");
+    let file = cluster.brokers.root().join("identity.pem");
     fs::write(&file, identity.cert.pem() + &identity.signing_key.serialize_pem()).unwrap();
     cluster.flags =
         ["cert", "key"].map(|part| format!("--tls-{part}-file={}", file.display())).into();
@@ -152,8 +152,8 @@ async fn tls_is_served_and_not_dropped_by_mistake(cluster: &mut Cluster) {
 
     cluster.flags.clear();
     cluster.restart(0);
-    assert_eq!(cluster.process(0).wait(), 1);
-    cluster.process(0).wait_for_output("last protected by --tls-cert-file");
+    assert_eq!(cluster.brokers[0].wait(), 1);
+    cluster.brokers[0].wait_for_output("last protected by --tls-cert-file");
 
     cluster.flags = vec!["--drop-protections".into()];
     cluster.restart(0);

@@ -47,9 +47,9 @@ async fn five_brokers_know_all_leaders_and_never_deny_a_topic() {
     assert!(before.topics[0].partitions.iter().all(|partition| partition.replica_nodes.len() < 5));
     assert_eq!(append(&cluster, "a").await, 0);
 
-    cluster.kill(4);
+    cluster.brokers.kill(4);
     agreed_metadata(&cluster, &[0, 1, 2, 3]).await;
-    fs::remove_dir_all(cluster.dir(4)).unwrap();
+    cluster.brokers.wipe(4);
     cluster.restart(4);
     let after = agreed_metadata(&cluster, &[0, 1, 2, 3, 4]).await;
     assert_eq!(cluster.index_of(after.brokers[4].port), 4);
@@ -58,9 +58,9 @@ async fn five_brokers_know_all_leaders_and_never_deny_a_topic() {
     assert_eq!(append(&cluster, "a").await, 1);
 
     // Broker 3 misses a topic, and returns alone.
-    cluster.kill(3);
+    cluster.brokers.kill(3);
     cluster.create_topic("missed", 1, &[]).await;
-    (0..5).for_each(|broker| cluster.kill(broker));
+    (0..5).for_each(|broker| cluster.brokers.kill(broker));
     cluster.restart(3);
     let mut client = cluster.client(3).await;
     let lookup = metadata_request("missed");
@@ -84,9 +84,9 @@ async fn replica_that_cannot_open_its_data_is_not_in_sync() {
     let mut cluster = Cluster::start(1).await;
     cluster.create_topic("a", 2, &[]).await;
     append(&cluster, "a").await;
-    cluster.kill(0);
+    cluster.brokers.kill(0);
 
-    let state = fs::read_dir(cluster.dir(0).join("replica/state")).unwrap().next().unwrap();
+    let state = fs::read_dir(cluster.brokers.dir(0).join("replica/state")).unwrap().next().unwrap();
     fs::write(state.unwrap().path().join("16-1/paxos-owner"), "another replica").unwrap();
     cluster.restart(0);
     wait_for_in_sync(&cluster, &[0, 1]).await;
@@ -115,8 +115,8 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
     assert_eq!(append(&cluster, "a").await, 0);
 
     // The partition still has its quorum, but the others could have deleted the topic.
-    cluster.kill(0);
-    cluster.kill(1);
+    cluster.brokers.kill(0);
+    cluster.brokers.kill(1);
     let request = produce_request("a", Batch::new(), b"value");
     let produce = async || {
         let code = cluster.call(2, &request).await.topics[0].partitions[0].error_code;
@@ -131,7 +131,7 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
     };
     eventually("the request's own timeout", produce).await;
 
-    cluster.kill(2);
+    cluster.brokers.kill(2);
     cluster.restart(0);
     cluster.restart(1);
     cluster.ready().await;
@@ -157,7 +157,7 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
 fn shared_address_makes_a_broker_unready(mut cluster: Cluster) {
     cluster.flags = vec![format!("--advertise-clients={}", cluster.address(0))];
     cluster.restart(1);
-    cluster.process(0).wait_for_output("problem=client_address_shared severity=unready");
+    cluster.brokers[0].wait_for_output("problem=client_address_shared severity=unready");
 }
 
 async fn wait_for_groups(cluster: &Cluster, partitions: usize) {
@@ -187,26 +187,27 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     cluster.ready().await;
     wait_for_groups(&cluster, 1).await;
 
-    let url = cluster.dir(0).with_file_name("backups").display().to_string();
+    let url = cluster.brokers.root().join("backups").display().to_string();
     let answer = cluster.admin(0, &Request::Backup { url: Some(url.clone()) });
     assert!(matches!(answer, Answer::BackedUp(_)), "{answer:?}");
     assert_eq!(append(&cluster, "a").await, 1);
     let lost_producer = producer_id(&cluster, 0).await;
 
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.dir(0)).unwrap();
+    cluster.brokers.wipe(0);
     let progress = Progress::default();
     let destination = Destination::open(&url, &Settings::default().backup).unwrap();
     let backup =
         StoredBackup::open(&destination, &destination.list().await.unwrap()[0]).await.unwrap();
-    restore_stored(&backup, &cluster.dir(0), &cluster.peer_address(0), &progress).await.unwrap();
+    restore_stored(&backup, &cluster.brokers.dir(0), &cluster.peer_address(0), &progress)
+        .await
+        .unwrap();
     cluster.restart(0);
     cluster.ready().await;
     assert!(producer_id(&cluster, 0).await > lost_producer);
     assert_eq!(append(&cluster, "a").await, 1);
 
-    assert!(cluster.process(0).terminate().success());
-    let survivors = Survivors::inspect(&cluster.dir(0), &[], &progress).unwrap();
+    cluster.brokers[0].stop();
+    let survivors = Survivors::inspect(&cluster.brokers.dir(0), &[], &progress).unwrap();
     let options = WalOptions { segment_bytes: 256 << 10, ..WalOptions::default() };
     survivors.recover(options, false, &progress).unwrap();
     cluster.restart(0);
@@ -216,6 +217,6 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     // This is what a restore finds if a topic was deleted during the backup.
     cluster
         .admin(0, &Request::InGroup { group: FIRST_PARTITION, request: Box::new(Request::Retire) });
-    cluster.process(0).wait_for_output("starts again without records");
+    cluster.brokers[0].wait_for_output("starts again without records");
     assert_eq!(append(&cluster, "a").await, 0);
 }

@@ -18,7 +18,7 @@ const DAMAGED: GroupId = GroupId::new(16);
 /// Returns the segment of the topic `old` in each state that a broker has.
 fn segments(cluster: &Cluster, broker: usize) -> Vec<PathBuf> {
     let children = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let states = children(cluster.dir(broker).join("replica/state")).flat_map(children);
+    let states = children(cluster.brokers.dir(broker).join("replica/state")).flat_map(children);
     let states = states.filter(|dir| dir.file_name().unwrap().to_str().unwrap().starts_with("16-"));
     let files = states.flat_map(children);
     files.filter(|file| file.extension().is_some_and(|kind| kind == "segment")).collect()
@@ -43,7 +43,7 @@ async fn stopped_with_damage() -> Cluster {
         eventually("a snapshot with the record", is_stored).await;
     }
     for broker in 0..3 {
-        assert!(cluster.process(broker).terminate().success());
+        cluster.brokers[broker].stop();
     }
 
     let segment = &segments(&cluster, 0)[0];
@@ -56,7 +56,7 @@ async fn stopped_with_damage() -> Cluster {
 /// Recovers the first broker, and returns the damage that was reported.
 fn recover(cluster: &Cluster, others: &[PathBuf]) -> String {
     let progress = Progress::default();
-    let survivors = Survivors::inspect(&cluster.dir(0), others, &progress).unwrap();
+    let survivors = Survivors::inspect(&cluster.brokers.dir(0), others, &progress).unwrap();
     let damage = survivors.groups().iter().flat_map(|group| group.damage.clone()).collect();
 
     let options = WalOptions { segment_bytes: 256 << 10, ..WalOptions::default() };
@@ -70,7 +70,7 @@ async fn damaged_segment_is_reported_and_taken_from_another_survivor() {
     let old = segments(&cluster, 0).remove(0);
     let damaged = fs::read(&old).unwrap();
 
-    let report = recover(&cluster, &[cluster.dir(1)]);
+    let report = recover(&cluster, &[cluster.brokers.dir(1)]);
 
     assert!(report.contains("does not match its checksum"), "{report}");
     let new = segments(&cluster, 0).into_iter().find(|segment| *segment != old).unwrap();
@@ -85,7 +85,7 @@ async fn damage_in_the_only_copy_of_one_topic_keeps_no_broker_unready() {
     assert!(report.contains("no survivor has an intact copy"), "{report}");
 
     for broker in 1..3 {
-        fs::remove_dir_all(cluster.dir(broker)).unwrap();
+        cluster.brokers.wipe(broker);
     }
     (0..3).for_each(|broker| cluster.restart(broker));
     cluster.ready().await;

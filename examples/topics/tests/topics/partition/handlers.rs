@@ -246,7 +246,7 @@ async fn largest_batches_are_stored_and_responses_are_limited() {
 async fn idle_partition_frees_its_files_and_keeps_its_offsets() {
     let mut cluster = single(1, &[("segment.bytes", "1024"), ("retention.bytes", "1500")]).await;
     produce_numbered(&cluster, 0, 0..35).await;
-    let has_segments = |count| (segments_in(&cluster.dir(0)).len() == count).then_some(());
+    let has_segments = |count| (segments_in(&cluster.brokers.dir(0)).len() == count).then_some(());
     eventually("retention", async || has_segments(2)).await;
     assert_eq!(fetch(&cluster, 19).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(values(&fetch(&cluster, 20).await.records), expected(20..30));
@@ -280,7 +280,7 @@ async fn retries_survive_a_leader_kill_and_a_lone_leader_sends_clients_away() {
         assert_eq!(eventually("the end offset from each replica", attempt).await, 10);
     }
 
-    cluster.kill(cluster.leader(TOPIC, 0).await);
+    cluster.brokers.kill(cluster.leader(TOPIC, 0).await);
     produce_numbered(&cluster, 0, 5..15).await;
     assert_eq!(values(&fetch(&cluster, 0).await.records), expected(0..15));
 
@@ -288,7 +288,7 @@ async fn retries_survive_a_leader_kill_and_a_lone_leader_sends_clients_away() {
     let mut client = cluster.client(survivor).await;
     let waiting = FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..fetch_request(1, 15) };
     client.send(&waiting).await.unwrap();
-    (0..3).filter(|broker| *broker != survivor).for_each(|broker| cluster.kill(broker));
+    (0..3).filter(|broker| *broker != survivor).for_each(|broker| cluster.brokers.kill(broker));
 
     let requests = (fetch_request(1, 16), offsets_request(-1));
     let (beyond, listed) =
@@ -314,7 +314,7 @@ async fn damage_on_all_replicas_stops_neither_a_backup_nor_a_fetch() {
 
     let intact_segment = |broker| {
         let is_intact = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes == stored);
-        segments_in(&cluster.dir(broker)).into_iter().find(is_intact)
+        segments_in(&cluster.brokers.dir(broker)).into_iter().find(is_intact)
     };
     let mut paths = Vec::new();
     for broker in 0..3 {
@@ -332,7 +332,7 @@ async fn damage_on_all_replicas_stops_neither_a_backup_nor_a_fetch() {
     };
 
     damage_all();
-    let url = Some(cluster.dir(0).with_file_name("backups").display().to_string());
+    let url = Some(cluster.brokers.root().join("backups").display().to_string());
     let request = Request::Backup { url };
     let back_up = async || matches!(cluster.admin(0, &request), Answer::BackedUp(_)).then_some(());
     eventually("a backup", back_up).await;

@@ -1,17 +1,16 @@
 //! The fuzz targets as functions. `./run` calls them through the fuzzer, and `tests/corpora` calls
 //! them directly on the committed corpora.
 
+// A dependency on the packages of these parsers would also compile Lua and the whole broker.
 #[path = "../../examples/topics/src/kafka/mod.rs"]
 pub mod kafka;
 #[path = "../../examples/resp-server/src/limits.rs"]
-#[allow(dead_code, reason = "only the parser is fuzzed")]
-mod limits;
+pub mod limits;
 #[path = "../../examples/topics/src/records/mod.rs"]
 pub mod records;
 #[path = "../../examples/resp-server/src/resp.rs"]
-#[allow(dead_code, reason = "only the parser is fuzzed")]
-mod resp;
-mod targets;
+pub mod resp;
+pub(crate) mod targets;
 
 /// Runs a target on `data`. Panics if the target fails or does not exist.
 pub fn run(name: &str, data: &[u8]) {

@@ -6,20 +6,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
-#[path = "../../fuzz/src/targets/mod.rs"]
-mod targets;
-
-// The fuzz targets import these from the crate root. A dependency on their packages would make
-// every test and example of this one wait for Lua and the whole broker.
-#[path = "../../examples/topics/src/kafka/mod.rs"]
-pub mod kafka;
-#[path = "../../examples/resp-server/src/limits.rs"]
-pub mod limits;
-#[path = "../../examples/topics/src/records/mod.rs"]
-pub mod records;
-#[path = "../../examples/resp-server/src/resp.rs"]
-pub mod resp;
+// A dependency on its package would also compile the fuzzer's runtime.
+#[path = "../../fuzz/src/lib.rs"]
+pub mod fuzz;
 
 mod cbor;
 mod replay;
 mod seeds;
+
+// The fuzz targets import the parsers from the crate root.
+use crate::fuzz::{kafka, limits, records, resp, targets};

@@ -30,6 +30,11 @@ fn the_gate_runs_every_ignored_test() {
     for source in all() {
         let lines: Vec<_> = source.text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
+            // Only the short suite leaves these out.
+            if line.starts_with("#[cfg_attr(short_suite, ignore = \"whole suite: ") {
+                continue;
+            }
+
             let is_conditional = line.starts_with("#[cfg_attr(") && line.contains(", ignore");
             if !line.starts_with("#[ignore") && !line.starts_with("ignore = ") && !is_conditional {
                 continue;

@@ -147,6 +147,7 @@ async fn every_node_rejects_client_with_unknown_key() {
 
 /// Runs the example as a separate process, as a user would.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: calls cargo")]
 fn the_example_runs() {
     let program = testkit::built(&["remote_client"]).join("remote_client");
     let output = testkit::command(program).output().unwrap();

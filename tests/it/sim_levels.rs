@@ -60,7 +60,8 @@ impl StateMachine for Counter {
 }
 
 fn simulation(levels: &'static [u32]) -> Simulation<Counter> {
-    let seeds = std::env::var("LEVEL_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("LEVEL_SEEDS")
+        .map_or(testkit::few_or_all(2, 16), |seeds| seeds.parse().unwrap());
     Simulation::new(Counter::default, |rng| Question::Command(*rng.pick(levels)))
         .limits(Limits { commands: 40, ..Limits::default() })
         .digest(digest_of)
@@ -87,6 +88,7 @@ fn a_command_above_the_machines_level_fails_with_the_verdict_first() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn without_a_command_that_needs_it_the_log_is_raised_only_on_request() {
     let is_raised = |simulation: Simulation<Counter>| {
         let never = |history: &HistoryOf<Counter>| {

@@ -155,6 +155,7 @@ fn failure(fault: Fault) -> Failure {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn deterministic_machine_passes() {
     let report = simulation(Fault::Nothing).seeds(0..8).run().unwrap();
     let totals = report.totals;
@@ -240,6 +241,7 @@ const CHILD: &str = "PAXOS_SIM_PRINT_HASHES";
 
 #[test]
 #[expect(clippy::print_stdout, reason = "a child process tells its parent")]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn the_same_seed_gives_the_same_run_twice_and_in_another_process() {
     let first = hashes();
     if std::env::var_os(CHILD).is_some() {

@@ -192,7 +192,7 @@ fn check_survey(oracle: &Oracle, pattern: Pattern, heard: &Links, answered: &[Re
 
 #[test]
 fn health_agrees_with_the_protocol_for_every_pattern_of_broken_links() {
-    for nodes in [3, 5] {
+    for &nodes in testkit::few_or_all(&[3][..], &[3, 5]) {
         let oracle = Oracle::new(nodes);
         for (pattern, own) in Pattern::all(nodes).flat_map(|of| of.ids().map(move |id| (of, id))) {
             let is_linked = |id| pattern.links(own, id);

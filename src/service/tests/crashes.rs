@@ -127,13 +127,14 @@ async fn resumes_after(reached: Reached, joins: bool) {
 #[test]
 fn founder_resumes_after_a_crash_at_each_step() {
     simulate(async {
-        for reached in STEPS {
+        for reached in STEPS.into_iter().step_by(testkit::few_or_all(4, 1)) {
             resumes_after(reached, false).await;
         }
     });
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn joining_node_resumes_after_a_crash_at_each_step() {
     simulate(async {
         for reached in STEPS {
@@ -145,6 +146,7 @@ fn joining_node_resumes_after_a_crash_at_each_step() {
 /// **J4** A key and its replica are created by one atomic rename, before the replica runs. A
 /// directory that has only part of a replica is refused.
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
     let site = Site::new().await;
     let nodes = site.founded().await;

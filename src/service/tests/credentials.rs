@@ -52,6 +52,7 @@ async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() 
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn secret_is_changed_by_a_rolling_restart() {
     let site = Site::new().await;
     let new = Secret::generate();

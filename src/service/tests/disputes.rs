@@ -44,6 +44,7 @@ async fn undecided(cluster: &TestCluster) -> Vec<AppNode<Ledger>> {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
     simulate(async {
         for has_snapshot in [false, true] {
@@ -104,6 +105,7 @@ fn operator_chooses_either_state() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -134,6 +136,7 @@ fn removal_of_the_absent_voter_decides_nothing() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn choice_holds_when_the_other_party_is_down_and_the_third_voter_needs_a_snapshot() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -44,6 +44,7 @@ async fn five_hosts(site: &Site) -> [HostService; 5] {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn host_without_its_volume_is_not_replaced_while_a_group_lacks_a_live_quorum() {
     simulate(async {
         let site = Site::new().await;
@@ -119,6 +120,7 @@ fn observer_host_keeps_its_replicas_while_it_awaits_promotion() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
     simulate(async {
         let site = Site::new().await;

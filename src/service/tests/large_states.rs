@@ -128,6 +128,7 @@ async fn other_states_pause_one_replica_at_a_time() {
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn long_comparisons_leave_each_follower_out_in_turn() {
     let (_cluster, nodes, control) = start_blocked(false, Settings::default()).await;
     control.is_blocked.store(false, SeqCst);

@@ -60,6 +60,7 @@ async fn token(leader: &AppNode<Words>) -> u64 {
 /// with other data has answered without it, and a restored one only once a majority of its peers have
 /// durably recorded it. An explicit order ends both waits.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone() {
     simulate(async {
         let site = Site::new().await;
@@ -181,6 +182,7 @@ fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() 
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn lost_majority_stops_for_a_restore_on_one_old_machine_and_new_ones() {
     simulate(async {
         let site = Site::new().await;
@@ -217,6 +219,7 @@ fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
 /// **J16** If a restored node has or lists the address of an old voter, it waits while a majority of
 /// the old voters is silent, unless as many nodes start, one of them at such an address.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn j16_restored_seed_waits_for_the_old_voters_although_it_lists_only_itself() {
     simulate(async {
         let site = Site::new().await;
@@ -243,6 +246,7 @@ fn j16_restored_seed_waits_for_the_old_voters_although_it_lists_only_itself() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() {
     simulate(async {
         let site = Site::new().await;
@@ -289,6 +293,7 @@ async fn contested_recovery(site: &Site) -> (AppNode<Words>, Vec<AppNode<Words>>
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
     simulate(async {
         let site = Site::new().await;
@@ -312,6 +317,7 @@ fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn refusal_of_a_recovered_node_needs_an_order_even_after_the_old_majority_has_stopped() {
     simulate(async {
         let site = Site::new().await;

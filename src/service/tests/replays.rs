@@ -164,6 +164,7 @@ fn rolling_upgrade_to_a_new_price_keeps_the_past() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
     simulate(async {
         let cluster = sold(3).await;
@@ -180,6 +181,7 @@ fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -202,6 +204,7 @@ fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn two_replays_neither_replace_nor_stop_the_only_confirmed_state() {
     simulate(async {
         for has_digest in [false, true] {

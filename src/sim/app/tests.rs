@@ -92,6 +92,7 @@ fn violation(simulation: &Simulation<Replicated<Index>>) -> String {
 
 /// Runs in a tokio task, on which the simulation must not depend.
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn app_with_hash_maps_and_sets_passes_and_repeats() {
     let simulation = simulation(Bug::None, read_all()).linearizable_as_app();
     let report = simulation.run().unwrap().to_string();

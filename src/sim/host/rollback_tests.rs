@@ -51,7 +51,7 @@ fn forked(seed: u64) -> (World, Slot) {
 /// than half of all members.
 #[test]
 fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
-    for seed in 0..40 {
+    for seed in 0..testkit::few_or_all(4, 40) {
         let (mut world, fork) = forked(seed);
         let expected = world.read(1, Consistency::Linearizable);
         assert!(expected.is_some_and(|sum| sum % 1000 == 100), "seed {seed}");
@@ -87,7 +87,7 @@ fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
 /// leader for which this holds.
 #[test]
 fn h5_two_replicas_that_disagree_both_refuse_to_serve() {
-    for seed in [0, 1, 4, 5, 8, 9] {
+    for seed in [0, 1, 4, 5, 8, 9].into_iter().take(testkit::few_or_all(1, 6)) {
         let (mut world, _) = forked(seed);
         world.run_for(Duration::from_secs(1));
         world.crash(1);

@@ -182,7 +182,8 @@ fn run_with_fault(seed: u64) -> bool {
 
 #[test]
 fn views_copies_and_the_file_hold_whole_slots_through_failed_writes_and_power_losses() {
-    assert!((0..24).filter(|seed| run_with_fault(*seed)).count() >= 12);
+    let seeds = testkit::few_or_all(4, 24);
+    assert!((0..seeds).filter(|seed| run_with_fault(*seed)).count() as u64 >= seeds / 2);
 }
 
 #[test]
@@ -389,6 +390,7 @@ fn cost_of_updates(cache_bytes: usize, rows: u64, len: usize, updates: u64) -> (
 
 #[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn scattered_update_of_a_table_of_twice_the_cache_takes_6_kb_and_3_calls() {
     let (bytes, calls) = cost_of_updates(8 << 20, 40_000, 295, 5000);
     assert!(bytes <= 600_000 && calls <= 300, "100 updates took {bytes} bytes and {calls} calls");

@@ -92,6 +92,7 @@ async fn flood_ahead(cluster: Cluster, quiet: usize, greedy: usize) -> usize {
 
 /// Under contention each client has at most one round's worth in flight, whichever node it uses.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn client_in_flight_is_limited_under_contention() {
     simulate(async {
         let offsets = [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2)];
@@ -143,6 +144,7 @@ fn one_client_cannot_use_whole_request_limit() {
 /// If requests were numbered on arrival, overtaking would leave more than 4,096 gaps in the
 /// session's numbers, and other clients would be rejected as busy.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn one_clients_backlog_causes_no_rejections_for_others() {
     simulate(async {
         let config = Config { batch_bytes_max: BATCH, ..config() };

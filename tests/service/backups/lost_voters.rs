@@ -56,6 +56,7 @@ fn names_recover_groups(host: &HostService) -> bool {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
     simulate(async {
         let site = Site::new().await;

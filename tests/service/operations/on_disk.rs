@@ -283,6 +283,7 @@ async fn rebuilds_after_each_fault(groups: &'static [GroupId]) -> BTreeSet<paxos
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn node_with_an_unusable_main_state_joins_again() {
     simulate(async {
         assert_eq!(rebuilds_after_each_fault(&[MAIN]).await.len(), FAULTS.len());
@@ -290,6 +291,7 @@ fn node_with_an_unusable_main_state_joins_again() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn unusable_replica_is_rebuilt_and_its_host_stays() {
     simulate(async {
         assert_eq!(rebuilds_after_each_fault(&[CREATED]).await.len(), 1);
@@ -398,6 +400,7 @@ async fn group_with_two_stopped_replicas_waits_for_recover_groups() {
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     site.cluster.stop(2).await;
@@ -413,6 +416,7 @@ async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
     let mut site = Site::new(&[MAIN]).await;
     let intact = site.dir(0, MAIN).await;
@@ -433,6 +437,7 @@ async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     let lost = [site.dir(0, CREATED).await, site.dir(1, MAIN).await];
@@ -445,6 +450,7 @@ async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successor() {
     let mut site = Site::new(&[CREATED]).await;
     let mut dirs = Vec::new();

@@ -298,6 +298,7 @@ fn dump_shows_the_amounts_of_a_key_as_decimals() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn each_group_has_its_own_tables() {
     simulate(async {
         let cluster = cluster();
@@ -320,6 +321,7 @@ fn each_group_has_its_own_tables() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn mixed_releases_agree_and_check_commands_but_a_bug_is_caught() {
     simulate(async {
         let cluster = cluster();

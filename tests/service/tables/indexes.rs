@@ -225,7 +225,7 @@ fn check_index(rng: &mut Rng, view: &View, model: &Model) {
 
 pub(super) fn seeds() -> impl Iterator<Item = u64> {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    (number("SEED", 1)..).take(number("SEEDS", 2) as usize)
+    (number("SEED", 1)..).take(number("SEEDS", testkit::few_or_all(1, 2)) as usize)
 }
 
 #[tokio::test]

@@ -175,7 +175,7 @@ async fn check_copy(copy: Copy) {
 #[tokio::test]
 async fn tables_views_and_copies_match_a_map_and_the_digest_depends_only_on_the_rows() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    for seed in (number("SEED", 1)..).take(number("SEEDS", 2) as usize) {
+    for seed in (number("SEED", 1)..).take(number("SEEDS", testkit::few_or_all(1, 2)) as usize) {
         let dir = tempdir().unwrap();
         let mut run = Run::new(seed);
         for _ in 0..2 {
@@ -191,6 +191,7 @@ async fn tables_views_and_copies_match_a_map_and_the_digest_depends_only_on_the_
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn every_key_length_near_a_threshold_is_stored_with_short_and_long_values() {
     let mut rng = Rng::new(1, 2);
     let near = |threshold: usize| threshold - 30..threshold + 2;
@@ -226,6 +227,7 @@ fn open_bytes(dir: &std::path::Path) -> u64 {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn open_copy_takes_space_in_proportion_to_the_bytes_that_change() {
     const ROW_COUNT: u64 = 5000;
     const UPDATES: u64 = 3000;

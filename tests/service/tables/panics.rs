@@ -53,6 +53,7 @@ async fn assert_rooms<const IS_FIXED: bool>(nodes: &[HotelNode<IS_FIXED>], expec
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn panic_in_apply_costs_its_command_also_on_one_node_and_with_a_voter_down() {
     simulate(async {
         for (size, running) in [(3, 3), (1, 1), (3, 2)] {
@@ -144,6 +145,7 @@ fn h22_replica_that_panics_alone_is_rebuilt_and_tells_nobody_that_the_command_fa
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h23_two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -159,6 +161,7 @@ fn h23_two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn fixed_release_does_not_apply_the_command_after_kills_a_wipe_or_a_restore() {
     simulate(async {
         let (cluster, faulty) = found::<FAULTY>(3, FIRST).await;
@@ -182,6 +185,7 @@ fn fixed_release_does_not_apply_the_command_after_kills_a_wipe_or_a_restore() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h23_replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row() {
     simulate(async {
         for indexes in [&[0][..], &[0, 1, 2]] {
@@ -207,6 +211,7 @@ fn h23_replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row(
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn index_that_is_not_deterministic_answers_nothing_until_it_is_corrected() {
     const ERRATIC: Release = Release { indexes: &[&BY_CALL], ..FIRST };
     const CORRECTED: Release = Release { indexes: &[&BY_NAME], ..FIRST };

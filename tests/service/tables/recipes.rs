@@ -94,6 +94,7 @@ fn manual_shows_this_code() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn ids_have_no_gaps_and_every_message_arrives_through_restarts() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -49,6 +49,7 @@ impl TableApp for Rooms {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn backup_that_a_later_release_has_refused_opens_with_the_right_one() {
     simulate(async {
         let cluster = cluster();

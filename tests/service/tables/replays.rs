@@ -169,6 +169,7 @@ fn has_alarm<const RELEASE: u8>(node: &ShopNode<RELEASE>) -> bool {
 /// **H18** Tables that have started, or were copied other than by a repair, answer no read and take
 /// no command until a verdict keeps them, or no peer can compare them.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h18_wiped_node_that_replays_differently_is_rebuilt_before_it_answers() {
     simulate(async {
         for digest_slots in [1024, 2] {
@@ -192,6 +193,7 @@ fn h18_wiped_node_that_replays_differently_is_rebuilt_before_it_answers() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn created_group_is_rebuilt_before_it_answers() {
     async fn open<const RELEASE: u8>(cluster: &TestCluster, index: usize) -> ShopNode<RELEASE> {
         let kinds = Kinds::new().tables::<Shop<RELEASE>>("shop");
@@ -225,6 +227,7 @@ fn created_group_is_rebuilt_before_it_answers() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h19_two_replays_do_not_outvote_the_tables_that_served() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -243,6 +246,7 @@ fn h19_two_replays_do_not_outvote_the_tables_that_served() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
     simulate(async {
         for restarts in [false, true] {
@@ -272,6 +276,7 @@ fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
 
 /// Regression: the source dropped the image, because the receiver's log had passed its slot.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn slow_repair_of_a_voter_that_the_quorum_needs_ends_while_the_log_grows() {
     simulate(async {
         let mut cluster = TestCluster::new(3).unwrap();
@@ -301,6 +306,7 @@ fn slow_repair_of_a_voter_that_the_quorum_needs_ends_while_the_log_grows() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn restarted_tables_are_not_replaced_while_an_absent_voter_could_decide() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -327,6 +333,7 @@ fn restarted_tables_are_not_replaced_while_an_absent_voter_could_decide() {
 /// **H20** Tables do not become durable while their replay has yet to reproduce the record, or has
 /// changed it.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h20_changed_replay_after_a_crash_of_all_nodes_is_refused_and_the_past_is_kept() {
     simulate(async {
         for size in [1, 3] {
@@ -351,6 +358,7 @@ fn h20_changed_replay_after_a_crash_of_all_nodes_is_refused_and_the_past_is_kept
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn changed_replay_is_rebuilt_from_a_node_that_stopped_cleanly() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -365,6 +373,7 @@ fn changed_replay_is_rebuilt_from_a_node_that_stopped_cleanly() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -384,6 +393,7 @@ fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
 /// **H21** Unverified tables without a record that fail to apply a slot take a peer's copy of that slot
 /// or a later one, and stop only if none arrives.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn h21_wiped_node_takes_a_copy_if_it_cannot_decode_an_old_command() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -412,6 +422,7 @@ fn h21_wiped_node_takes_a_copy_if_it_cannot_decode_an_old_command() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn wiped_node_takes_a_copy_if_an_old_command_names_a_removed_table() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -104,6 +104,7 @@ fn assert_fails(simulation: &Simulation<TablesInMemory<Old>>, expected: &[&str])
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn table_that_a_new_level_fills_survives_a_rollback_and_reads_are_linearizable() {
     CHANGE.set(|tx, cx| {
         if cx.level() == 2 {
@@ -149,6 +150,7 @@ fn read_that_no_state_explains_is_not_linearizable() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn range_that_differs_from_ord_fails_in_a_command_and_in_a_read() {
     let command = Question::Command(Command::Highest);
     assert_fails(&simulation(command.clone()), &["newest-first", "`Ord`"]);

@@ -191,6 +191,7 @@ fn u7_newer_remote_client_is_refused_what_the_nodes_lack() {
 /// **U8** A replica stops before it applies a command if it would ignore a value other than the
 /// default, in a field that it knows a later release to have.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
     simulate(async {
         let cluster = cluster();
@@ -262,6 +263,7 @@ fn u9_first_command_runs_at_the_founders_common_level() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
     simulate(async {
         let cluster = cluster();
@@ -299,6 +301,7 @@ async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn groups_check_commands_and_start_at_their_level() {
     simulate(async {
         let site = Site::new().await;

@@ -60,6 +60,8 @@ pub fn built(names: &[&str]) -> PathBuf {
 
 /// Returns a `cargo build` of this workspace into the directory `profile`, such as `target/debug`.
 pub fn cargo_build(profile: &Path) -> Command {
+    assert!(!profile.ends_with("short"), "a test of the short suite must not call cargo");
+
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     let manifest = root.expect("this package is in tools/").join("Cargo.toml");
 

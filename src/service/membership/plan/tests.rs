@@ -343,7 +343,7 @@ fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
 /// peer was empty, listed the same peers, and had the same key both times.
 #[test]
 fn j1_no_second_cluster_while_a_directory_of_the_first_remains() {
-    (0..3000).for_each(|seed| drop(run_founding(seed, true)));
+    (0..testkit::few_or_all(200, 3000)).for_each(|seed| drop(run_founding(seed, true)));
 }
 
 /// Founder 2 asks founder 1, and pauses. Founders 1 and 3 found a cluster and serve, and 3 is wiped.

@@ -139,6 +139,7 @@ async fn damage_beside_laggard(groups: &'static [GroupId], trims: bool) -> Site 
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
         let site = damage_beside_laggard(&[CREATED], true).await;
@@ -166,6 +167,7 @@ fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn main_group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
         let mut site = damage_beside_laggard(&[MAIN], true).await;
@@ -183,6 +185,7 @@ fn main_group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;

@@ -12,6 +12,7 @@ use paxos_core::message::{Accept, Body, Message, Promise, PromiseEntry, SlotStat
 use paxos_core::value::Value;
 use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::{prop_assert, prop_assert_eq};
+use testkit::few_or_all;
 
 use crate::golden;
 use crate::support::samples;
@@ -141,7 +142,7 @@ fn bytes_after_the_end_are_an_error() {
 #[test]
 fn huge_claimed_length_does_not_allocate() {
     for (name, bytes) in golden::stored() {
-        for at in 0..bytes.len().saturating_sub(3) {
+        for at in (0..bytes.len().saturating_sub(3)).step_by(few_or_all(13, 1)) {
             for claim in [u32::MAX, 1 << 31, 1 << 24] {
                 let mut claiming = bytes.to_vec();
                 claiming[at..at + 4].copy_from_slice(&claim.to_le_bytes());

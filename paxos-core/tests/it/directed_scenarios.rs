@@ -4,9 +4,12 @@ use paxos_core::sim::{
     FaultKind, Kind, Limits, Plan, Scenario, SimDisk, Totals, Trace, run_plan_on,
 };
 use paxos_core::trace::{Delivery, Event};
+use testkit::few_or_all;
 
 /// Number of seeds run per scenario.
-const SEEDS: u64 = 20;
+const SEEDS: u64 = few_or_all(2, 20);
+/// Minimum number of ambushes per scenario. Some seeds have none, and others several.
+const AMBUSHES_MIN: u64 = few_or_all(1, SEEDS);
 
 /// Runs a scenario for all seeds and returns the combined totals and the traces.
 fn aim(spot: Scenario) -> (Totals, Vec<Trace>) {
@@ -48,12 +51,12 @@ fn faults(totals: &Totals, kind: FaultKind) -> u64 {
 fn leader_crash_and_pause_scenarios_trigger() {
     for spot in [Scenario::LeaderDiesBeforeItsSync, Scenario::LeaderDiesAfterItsSync] {
         let (totals, _) = aim(spot);
-        assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.ambushes_sprung >= AMBUSHES_MIN, "{spot:?}\n{totals}");
         assert!(totals.crashes >= totals.ambushes_sprung, "{spot:?}\n{totals}");
         assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
     }
     let (totals, _) = aim(Scenario::LeaderPaused);
-    assert!(totals.ambushes_sprung >= SEEDS && totals.pauses >= SEEDS, "{totals}");
+    assert!(totals.ambushes_sprung >= AMBUSHES_MIN && totals.pauses >= SEEDS, "{totals}");
 }
 
 #[test]
@@ -71,14 +74,14 @@ fn leader_crash_scenario_hits_between_accept_and_fsync() {
             matches!(&record.event, Event::Crashed { .. }) && last_sent == Some(record.replica)
         })
     });
-    assert!(torn.count() >= 3);
+    assert!(torn.count() >= few_or_all(1, 3));
 }
 
 #[test]
 fn election_scenarios_trigger() {
     for spot in [Scenario::ManyBallots, Scenario::CampaignCut, Scenario::SplitAtElection] {
         let (totals, _) = aim(spot);
-        assert!(totals.ambushes_sprung >= SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.ambushes_sprung >= AMBUSHES_MIN, "{spot:?}\n{totals}");
         assert!(totals.partitions > 0 && totals.elections >= 2 * SEEDS, "{spot:?}\n{totals}");
     }
     let (totals, traces) = aim(Scenario::NothingIsChosen);

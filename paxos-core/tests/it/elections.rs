@@ -8,6 +8,7 @@ use paxos_core::ids::Slot;
 use paxos_core::message::{Body, Connectivity, Prepare, PromiseEntry, SlotState};
 use paxos_core::output::{Recipients, Role};
 use paxos_core::sim::{Options, Script};
+use testkit::few_or_all;
 
 use crate::support::harness::{Harness, ballot, id, promise, slot};
 
@@ -155,7 +156,7 @@ fn e3_campaign_ends_on_heartbeat_from_a_live_leader() {
 /// abandoned before its promises were durable, and the next one needed new writes.
 #[test]
 fn e12_a_cluster_on_slow_disks_elects_a_leader() {
-    for seed in 0..20 {
+    for seed in 0..few_or_all(1, 20) {
         for replicas in [3, 5] {
             let config = Config { disk_stall: Duration::from_secs(20), ..Config::default() };
             let disk_delay_max = Duration::from_secs(10);

@@ -16,6 +16,7 @@ use paxos_core::output::{ReconfigureError, Role};
 use paxos_core::quorum::QuorumRule;
 use paxos_core::sim::{Invariant, Options, Script, Shape};
 use paxos_core::value::Value;
+use testkit::few_or_all;
 
 use crate::support::harness::{
     Harness, accepted, ballot, blank, id, promise, remembered, slot, value,
@@ -60,7 +61,7 @@ fn reads_of_a_leader_cut_off(seed: u64, drift_ppm: u32, rate: u32) -> (u64, Opti
 #[test]
 fn leases_do_not_overlap_within_the_drift_limit() {
     let mut most = 0;
-    for seed in 0..20 {
+    for seed in 0..few_or_all(2, 20) {
         for rate in [750_000, 1_000_000, 1_250_000] {
             let (served, broken) = reads_of_a_leader_cut_off(seed, 250_000, rate);
             assert_eq!(broken, None, "seed {seed}, rate {rate}");

@@ -5,6 +5,7 @@ use paxos_core::sim::linear::{
     KeyValue, KeyValueCall, KeyValueReply, Operation, Outcome, Register, RegisterCall,
     RegisterReply, Specification, Verdict, check,
 };
+use testkit::few_or_all;
 
 /// Decides linearizability by trying every order of every admissible subset of operations, without
 /// memoization or partitioning. It shares only the specification with the checker, and keeps all
@@ -248,9 +249,14 @@ fn compare(count: u64, seed: u64) -> u64 {
 
 #[test]
 fn agrees_with_brute_force() {
-    let linearizable = compare(5_000, 1);
+    let count = few_or_all(500, 5_000);
+    let linearizable = compare(count, 1);
     // The comparison is only meaningful if both verdicts are common.
-    assert!((4_000..16_000).contains(&linearizable), "{linearizable} of 20000");
+    assert!(
+        (count * 4 / 5..count * 16 / 5).contains(&linearizable),
+        "{linearizable} of {}",
+        4 * count
+    );
 }
 
 #[test]

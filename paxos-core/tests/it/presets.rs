@@ -4,6 +4,7 @@
 use paxos_core::sim::{
     Case, Limits, Measured, Preset, SERVE_WITHIN, STAY, SimDisk, UnknownPreset, run_preset_on,
 };
+use testkit::few_or_all;
 
 fn run(seed: u64, case: Case) -> Measured {
     let limits = Limits { codec: false, ..Limits::default() };
@@ -13,8 +14,8 @@ fn run(seed: u64, case: Case) -> Measured {
 #[test]
 fn every_preset_serves_within_four_election_timeouts_and_keeps_its_leader_for_a_hundred() {
     assert_eq!((SERVE_WITHIN, STAY), (4, 100));
-    for case in Case::all() {
-        for seed in 0..2 {
+    for case in Case::all().into_iter().take(few_or_all(1, usize::MAX)) {
+        for seed in 0..few_or_all(1, 2) {
             let Measured { outcome, downtime } = run(seed, case);
             assert_eq!(outcome.violation, None, "{case:?}, seed {seed}");
             let downtime = downtime.unwrap();
@@ -28,7 +29,7 @@ fn every_preset_serves_within_four_election_timeouts_and_keeps_its_leader_for_a_
 #[test]
 fn no_election_or_downtime_if_leader_keeps_a_quorum() {
     let quiet = [Preset::Chained, Preset::ToFollower, Preset::FromFollower, Preset::FollowerDeaf];
-    for case in quiet.into_iter().flat_map(Case::of) {
+    for case in quiet.into_iter().flat_map(Case::of).take(few_or_all(1, usize::MAX)) {
         let downtime = run(7, case).downtime.unwrap();
         assert_eq!(downtime.elections, 0, "{case:?}: {downtime}");
         assert!(downtime.in_timeouts(downtime.down) < 0.1, "{case:?}: {downtime}");
@@ -47,6 +48,7 @@ fn preset_names_round_trip() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn the_same_seed_of_a_preset_gives_the_same_run() {
     let case = Case { preset: Preset::Howard, replicas: 5 };
     let (one, again) = (run(3, case), run(3, case));

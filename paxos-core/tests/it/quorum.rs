@@ -7,6 +7,7 @@ use paxos_core::sim::Rng;
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, proptest};
 use proptest::prop_assert;
+use testkit::few_or_all;
 
 fn set(bits: u32) -> VoterSet {
     let mut set = VoterSet::EMPTY;
@@ -208,7 +209,7 @@ fn rising_weights(voters: usize, most: u16) -> Vec<Vec<u16>> {
 #[test]
 fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
     let (mut built, mut refused, mut lucky) = (0, 0, 0);
-    for (voters, most) in (1..=9).zip([3, 3, 3, 3, 3, 2, 2, 1, 1]) {
+    for (voters, most) in (1..=few_or_all(4, 9)).zip([3, 3, 3, 3, 3, 2, 2, 1, 1]) {
         for weights in rising_weights(voters, most) {
             let total: u32 = weights.iter().copied().map(u32::from).sum();
             for prepare in 0..=total + 1 {
@@ -224,7 +225,12 @@ fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
             }
         }
     }
-    assert!(built > 5000 && refused > 5000 && lucky > 100, "{built} {refused} {lucky}");
+    assert!(
+        built > few_or_all(500, 5000)
+            && refused > few_or_all(500, 5000)
+            && lucky > few_or_all(10, 100),
+        "{built} {refused} {lucky}"
+    );
 }
 
 /// Tries every pair of prepare and accept quorum lists for up to three voters, including redundant
@@ -232,7 +238,7 @@ fn weights_intersect_for_one_to_nine_voters_or_cannot_be_built() {
 #[test]
 fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
     let mut all_built = Vec::new();
-    for voters in 1..=4_usize {
+    for voters in 1..=few_or_all(3, 4_usize) {
         let mut built = 0;
         let sets: Vec<u32> = (1..1 << voters).collect();
         let smallest = |family: &Vec<VoterSet>| {
@@ -257,7 +263,7 @@ fn sets_intersect_for_one_to_four_voters_or_cannot_be_built() {
     // One voter allows one valid quorum system. Two voters allow seven: {0,1} paired with {0,1},
     // {0}, {1} or both singletons, in either direction.
     assert_eq!(all_built[..2], [1, 7]);
-    assert!(all_built[2] > 30 && all_built[3] > 1000, "{all_built:?}");
+    assert!(all_built[2] > 30 && all_built[3..].iter().all(|built| *built > 1000), "{all_built:?}");
 }
 
 /// Tries random quorum lists for five to seven voters. Each is paired with another random list, and

@@ -4,6 +4,7 @@
 use std::env;
 
 use paxos_core::sim::{Limits, Mark, Profile, Totals, run_seed};
+use testkit::few_or_all;
 
 fn from_env(name: &str, usual: u64) -> u64 {
     env::var(name).map_or(usual, |text| {
@@ -13,7 +14,7 @@ fn from_env(name: &str, usual: u64) -> u64 {
 
 #[test]
 fn random_seeds_keep_all_invariants_and_cover_every_fault() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 500));
+    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(4, 500)));
     let mut totals = Totals::default();
     for seed in first..first + seeds {
         let outcome = run_seed(seed, &Limits::default());
@@ -34,7 +35,7 @@ fn random_seeds_keep_all_invariants_and_cover_every_fault() {
 /// Uses smaller clusters to get more membership changes. Only about one seed in four has any.
 #[test]
 fn r47_membership_changes_keep_invariants_under_faults() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", 200));
+    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(2, 200)));
     let mut totals = Totals::default();
     for profile in [Profile::Uniform, Profile::Swarm] {
         let limits = Limits { profile, replicas_max: 5, ..Limits::default() };
@@ -110,7 +111,7 @@ fn halting_replica_installs_no_snapshot() {
 #[test]
 fn clusters_of_six_to_nine_keep_all_invariants() {
     let limits = Limits { replicas_min: 6, ..Limits::default() };
-    for seed in 0..20 {
+    for seed in 0..few_or_all(1, 20) {
         let outcome = run_seed(seed, &limits);
         assert_eq!(outcome.violation, None, "seed {seed} with 6 to 9 replicas");
     }
@@ -118,7 +119,7 @@ fn clusters_of_six_to_nine_keep_all_invariants() {
 
 #[test]
 fn the_same_seed_gives_the_same_run_to_the_last_event() {
-    for seed in 0..20 {
+    for seed in 0..few_or_all(1, 20) {
         let (one, two) = (run_seed(seed, &Limits::default()), run_seed(seed, &Limits::default()));
         assert_eq!(one.hash, two.hash, "seed {seed}");
         assert_eq!(one.totals, two.totals, "seed {seed}");

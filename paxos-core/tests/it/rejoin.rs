@@ -9,6 +9,7 @@ use std::env;
 use paxos_core::config::Config;
 use paxos_core::ids::ReplicaId;
 use paxos_core::sim::{LinkQuality, Options, Rng, Script};
+use testkit::few_or_all;
 
 const fn id(number: u16) -> ReplicaId {
     ReplicaId::new(number)
@@ -103,7 +104,9 @@ fn comes_back(seed: u64, away_for: Option<Duration>) {
 #[test]
 fn rejoin_after_1_000_election_timeouts_causes_no_election() {
     let away = from_env("REJOIN_AWAY").map(Duration::from_secs);
-    for seed in 0..from_env("REJOIN_SEEDS").unwrap_or(20) {
+    // Seed 0 has five replicas, and takes longer than seed 1 with three.
+    let first = few_or_all(1, 0);
+    for seed in first..first + from_env("REJOIN_SEEDS").unwrap_or(few_or_all(1, 20)) {
         comes_back(seed, away);
     }
 }

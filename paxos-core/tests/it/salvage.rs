@@ -17,6 +17,7 @@ use paxos_core::port::{
 use paxos_core::quorum::VoterSet;
 use paxos_core::sim::{CrashStorage, DiskFault, FaultImpact, Limits, Rng, SimDisk, run_seed_on};
 use paxos_core::value::Value;
+use testkit::few_or_all;
 
 /// All votes that were ever durable, and the current contents of each disk.
 #[derive(Debug, Default)]
@@ -182,7 +183,7 @@ impl CrashStorage for Watched {
 #[test]
 fn b6_salvage_keeps_every_value_chosen_with_the_survivors_vote() {
     let (mut looked_at, mut chosen) = (0, 0);
-    for seed in 0..220 {
+    for seed in 0..few_or_all(5, 220) {
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let outcome = run_seed_on(seed, &Limits::default(), |format| {
             let disk = Box::new(SimDisk::new(format.clone()));
@@ -193,5 +194,8 @@ fn b6_salvage_keeps_every_value_chosen_with_the_survivors_vote() {
         looked_at += ledger.looked_at;
         chosen += ledger.chosen;
     }
-    assert!(looked_at > 1000 && chosen > 500, "{looked_at} slots, {chosen} chosen");
+    assert!(
+        looked_at > few_or_all(10, 1000) && chosen > few_or_all(5, 500),
+        "{looked_at} slots, {chosen} chosen"
+    );
 }

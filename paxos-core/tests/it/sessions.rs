@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use paxos_core::ids::{LogClock, RequestNumber, SessionId, SessionTtl};
 use paxos_core::session::{Bounds, SessionTable, TableError, Verdict};
 use proptest::prelude::*;
+use testkit::few_or_all;
 
 const TTL: SessionTtl = SessionTtl::from_millis(100);
 
@@ -405,7 +406,7 @@ impl Plain {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: few_or_all(50, 500), ..ProptestConfig::default() })]
 
     #[test]
     fn table_matches_reference_model(log in prop::collection::vec(said(), 0..120)) {

@@ -7,10 +7,11 @@ use std::env;
 
 use paxos_core::sim::{Limits, run_seed};
 use paxos_core::trace::Event;
+use testkit::few_or_all;
 
 /// Set in the child process, which prints its hashes instead of spawning another child.
 const CHILD: &str = "PAXOS_TRACE_CHILD";
-const SEEDS: u64 = 12;
+const SEEDS: u64 = few_or_all(2, 12);
 
 fn hashes() -> BTreeMap<u64, String> {
     let hash = |seed| format!("{:032x}", run_seed(seed, &Limits::default()).hash.unwrap());
@@ -48,7 +49,7 @@ fn a_seed_has_one_hash_twice_in_a_process_and_in_two_processes() {
 
 #[test]
 fn encoding_messages_does_not_change_the_run() {
-    for seed in 0..5 {
+    for seed in 0..few_or_all(1, 5) {
         let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
         let bytes = run_seed(seed, &limits);
         let shared = run_seed(seed, &Limits { codec: false, ..limits });
@@ -60,7 +61,7 @@ fn encoding_messages_does_not_change_the_run() {
 #[test]
 fn trace_event_counts_match_the_totals() {
     let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
-    for seed in 0..10 {
+    for seed in 0..few_or_all(1, 10) {
         let outcome = run_seed(seed, &limits);
         let count = |wanted: fn(&Event) -> bool| {
             outcome.trace.records().filter(|record| wanted(&record.event)).count() as u64

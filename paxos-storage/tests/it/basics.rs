@@ -7,6 +7,7 @@ use paxos_core::port::{Blocking, LoadRange, Start, Storage, StorageError};
 use paxos_core::value::Value;
 use paxos_storage::sim::SimFs;
 use paxos_storage::{Wal, WalOptions};
+use testkit::few_or_all;
 
 use crate::support::{GROUP, Open, accepted, ballot, format, open, small, value};
 
@@ -149,7 +150,7 @@ fn open_refuses_unformatted_or_foreign_directory_and_bad_options() {
 #[test]
 fn interrupted_format_can_be_retried() {
     for changes in 0..80 {
-        for seed in 0..4 {
+        for seed in 0..few_or_all(1, 4) {
             let fs = SimFs::new();
             fs.cut_power_after(changes);
             let whole = open(&fs).is_ok();

@@ -10,6 +10,7 @@ use paxos_core::port::StorageError;
 use paxos_core::value::Value;
 use paxos_storage::WalOptions;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::crashes::{Random, expected};
 use crate::groups::{BUSY, QUIET, Several, busy};
@@ -45,7 +46,7 @@ fn write_busy(log: &mut Several, from: u64, calls: u64) {
 fn an_old_vote_is_never_taken_for_the_chosen_value() {
     let (vote, chosen) = (value(0x71, 700), value(0x72, 700));
     let (mut copied, mut lost) = (0, 0);
-    for calls in 0..45 {
+    for calls in (0..45).step_by(few_or_all(9, 1)) {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, 2).unwrap();
         log.write(vec![(QUIET, vec![accepted(1, 1, vote.clone())])]).unwrap();
@@ -75,7 +76,7 @@ fn an_old_vote_is_never_taken_for_the_chosen_value() {
             lost += usize::from(is_lost);
         }
     }
-    assert!(copied > 5 && lost >= 45, "{copied} {lost}");
+    assert!(copied > few_or_all(0, 5) && lost >= few_or_all(5, 45), "{copied} {lost}");
 }
 
 /// Returns the quiet group's writes: votes in `slots` slots, half of them committed.
@@ -101,7 +102,7 @@ fn damaged_copy_loses_nothing_while_the_original_exists() {
     let twice = (1..=SLOTS).filter(|slot| places(&fs, (slot + 100) as u8).len() == 2).count();
     assert!((10..90).contains(&twice), "a part of the segment was copied: {twice}");
     let (whole, mut tried) = (expected(&held(SLOTS), SLOTS), 0);
-    for slot in 1..=SLOTS {
+    for slot in (1..=SLOTS).step_by(few_or_all(25, 1)) {
         let standing = places(&fs, (slot + 100) as u8);
         let [_, (path, at)] = &standing[..] else { continue };
         for len in [8, 1_500] {
@@ -119,7 +120,7 @@ fn damaged_copy_loses_nothing_while_the_original_exists() {
             tried += 1;
         }
     }
-    assert!(tried > 20, "{tried}");
+    assert!(tried > few_or_all(1, 20), "{tried}");
 }
 
 /// Once only the copies remain, the damaged ones are lost. An uncommitted vote just before them may
@@ -262,7 +263,7 @@ fn torn_write_is_not_a_loss_despite_other_damage() {
         // Other unsynced data also counts as pieces, so the torn write may survive completely.
         let whole = [4, 6].map(|count| expected(&votes[..count], 6));
         let (pieces, mut harmless) = (fs.unsynced(), 0);
-        for byte in (4_096..last_call).step_by(47) {
+        for byte in (4_096..last_call).step_by(few_or_all(997, 47)) {
             for missing in 1..=pieces {
                 let copy = fs.fork();
                 copy.rot(&newest, byte, 3);
@@ -281,7 +282,7 @@ fn torn_write_is_not_a_loss_despite_other_damage() {
                 harmless += usize::from(lost == 0);
             }
         }
-        assert!(pieces > 3 && harmless > 10, "{pieces} {harmless}");
+        assert!(pieces > 3 && harmless > few_or_all(0, 10), "{pieces} {harmless}");
     }
 }
 
@@ -641,7 +642,7 @@ fn damage_somewhere(fs: &SimFs, random: &mut Random) -> usize {
 #[test]
 fn random_damage_hides_no_loss_of_any_group() {
     let (mut whole, mut lost, mut refused, mut torn) = (0, 0, 0, 0);
-    let seeds = std::env::var("SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SEEDS").map_or(few_or_all(10, 300), |seeds| seeds.parse().unwrap());
     for seed in 1..=seeds {
         let mut random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15) | 1);
         let (fs, mut pasts, mut proved) = (SimFs::new(), Pasts::default(), [0; 3]);
@@ -689,6 +690,6 @@ fn random_damage_hides_no_loss_of_any_group() {
             fs.crash(random.below(1 << 30));
         }
     }
-    assert!(whole > 1_000 && lost > 100, "{whole} {lost}");
-    assert!(refused > 10 && torn > 100, "{refused} {torn}");
+    assert!(whole > few_or_all(30, 1_000) && lost > few_or_all(2, 100), "{whole} {lost}");
+    assert!(refused > few_or_all(0, 10) && torn > few_or_all(2, 100), "{refused} {torn}");
 }

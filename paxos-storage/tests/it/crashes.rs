@@ -8,6 +8,7 @@ use paxos_core::port::{Recovered, Storage, StorageError};
 use paxos_core::value::Value;
 use paxos_storage::MemoryStorage;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::{Open, accepted, ballot, facts, format, open, value};
 
@@ -169,11 +170,11 @@ fn run(seed: u64) -> (usize, usize) {
 #[test]
 fn crash_keeps_acknowledged_writes_and_a_prefix_of_the_rest() {
     let (mut lost, mut torn) = (0, 0);
-    for seed in 0..2000 {
+    for seed in 0..few_or_all(20, 2000) {
         let (lost_here, torn_here) = run(seed);
         lost += lost_here;
         torn += torn_here;
     }
-    assert!(lost > 100, "too few writes lost: {lost}");
-    assert!(torn > 100, "too few torn writes: {torn}");
+    assert!(lost > few_or_all(0, 100), "too few writes lost: {lost}");
+    assert!(torn > few_or_all(0, 100), "too few torn writes: {torn}");
 }

@@ -8,6 +8,7 @@ use paxos_core::port::{Recovered, StorageError};
 use paxos_core::value::Value;
 use paxos_storage::MemoryStorage;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::{
     Open, accepted, ballot, facts, format, hidden_loss, newest_segment, open, value, with_slashes,
@@ -114,7 +115,7 @@ fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
     let mut last = 0;
     let mut corrupt = 0;
     // A record may itself end in zeros.
-    for len in 0..=used + 24 {
+    for len in (0..=used + 24).step_by(few_or_all(23, 1)) {
         let found = survivors(&fs, bytes[..len].to_vec(), &prefixes, &format!("cut at {len}"));
         match found {
             Found::Prefix(count) => {
@@ -129,7 +130,7 @@ fn t14_n13_a_log_cut_at_any_byte_is_a_prefix_or_corrupt() {
         }
     }
     assert_eq!(last, writes.len(), "the full log recovers every write");
-    assert!(corrupt > 4096, "a truncated header is corrupt: {corrupt}");
+    assert!(corrupt > few_or_all(4096 / 23, 4096), "a truncated header is corrupt: {corrupt}");
 }
 
 /// A flipped bit among acknowledged records must never be treated as the end of the log, as etcd's
@@ -148,7 +149,9 @@ fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
     // enough.
     let places = (0..128).chain(4000..used + 16);
     let (mut lost, mut whole, mut prefix) = (0, 0, 0);
-    for (byte, bit) in places.flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
+    for (byte, bit) in
+        places.flat_map(|byte| (0..8).map(move |bit| (byte, bit))).step_by(few_or_all(149, 1))
+    {
         let mut damaged = bytes.clone();
         damaged[byte] ^= 1 << bit;
         match survivors(&fs, damaged, &prefixes, &format!("byte {byte} bit {bit}")) {
@@ -165,7 +168,10 @@ fn t14_a_log_with_any_bit_flipped_is_a_prefix_or_says_what_is_lost() {
             Found::Corrupt => panic!("byte {byte} bit {bit}: one flip must not be fatal"),
         }
     }
-    assert!(lost > 1000 && prefix > 100 && whole > 1000, "{lost} {prefix} {whole}");
+    assert!(
+        lost > few_or_all(6, 1000) && prefix > few_or_all(0, 100) && whole > few_or_all(6, 1000),
+        "{lost} {prefix} {whole}"
+    );
 }
 
 /// After a clean close, a later record proves that even the last write was durable.
@@ -180,7 +186,7 @@ fn t14_after_a_clean_close_no_flip_in_a_record_goes_unnoticed() {
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let prefixes = prefixes(&writes);
     let mut lost = 0;
-    for byte in 4096..used.next_multiple_of(8) - 104 {
+    for byte in (4096..used.next_multiple_of(8) - 104).step_by(few_or_all(23, 1)) {
         let mut damaged = bytes.clone();
         damaged[byte] ^= 1;
         match survivors(&fs, damaged, &prefixes, &format!("byte {byte}")) {
@@ -189,7 +195,7 @@ fn t14_after_a_clean_close_no_flip_in_a_record_goes_unnoticed() {
             Found::Corrupt => panic!("byte {byte}: one flip must not be fatal"),
         }
     }
-    assert!(lost > 300, "{lost}");
+    assert!(lost > few_or_all(13, 300), "{lost}");
 }
 
 /// Damages every copy of the payload made from `seed`.
@@ -312,7 +318,7 @@ fn x1_flip_in_the_records_of_a_start_does_not_prevent_the_next() {
     let newest = newest_segment(&fs);
     let bytes = fs.contents(&newest).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    for byte in 4096..used {
+    for byte in (4096..used).step_by(few_or_all(11, 1)) {
         let copy = fs.fork();
         copy.rot(&newest, byte, 3);
         let log = open(&copy);
@@ -493,7 +499,9 @@ fn t15_recycled_segment_yields_none_of_its_old_records() {
 #[test]
 fn t15_records_left_in_a_spare_by_an_interrupted_start_are_ignored() {
     let mut reused = 0;
-    for (changes, seed) in (0..12).flat_map(|changes| (0..16).map(move |seed| (changes, seed))) {
+    for (changes, seed) in
+        (0..12).flat_map(|changes| (0..few_or_all(2, 16)).map(move |seed| (changes, seed)))
+    {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         // Killed between the write and the fsync, so the records are only in the page cache.
@@ -515,7 +523,7 @@ fn t15_records_left_in_a_spare_by_an_interrupted_start_are_ignored() {
         let again = open(&fs).unwrap().recovered.promised;
         assert_eq!(again, told, "cut after {changes}, seed {seed}");
     }
-    assert!(reused > 20, "the next start found fewer records: {reused}");
+    assert!(reused > few_or_all(2, 20), "the next start found fewer records: {reused}");
 }
 
 /// Pebble's watermark silently stayed at zero, which disabled its corruption detection

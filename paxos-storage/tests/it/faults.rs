@@ -8,6 +8,7 @@ use paxos_core::ids::Slot;
 use paxos_core::port::{DiskSpace, Storage, StorageError};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
+use testkit::few_or_all;
 
 use crate::support::{
     DIR, OPS, Open, accepted, ballot, format, newest_segment, open, open_wal, small, value,
@@ -103,7 +104,7 @@ fn t18_cached_tail_is_durable_before_recovery_returns() {
 /// before META refers to them, or a power failure would lose files that META lists.
 #[test]
 fn t18_files_of_a_killed_start_are_durable_before_meta_lists_them() {
-    for killed in 0..30 {
+    for killed in (0..30).step_by(few_or_all(4, 1)) {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         log.write(vec![Write::Promised(ballot(5))]).unwrap();
@@ -111,7 +112,7 @@ fn t18_files_of_a_killed_start_are_durable_before_meta_lists_them() {
         fs.cut_power_after(killed);
         drop(open(&fs));
         fs.kill();
-        for cut in 0..30 {
+        for cut in (0..30).step_by(few_or_all(5, 1)) {
             let fs = fs.fork();
             fs.cut_power_after(cut);
             drop(open(&fs));
@@ -162,7 +163,7 @@ fn t19_a_full_disk_refuses_commands_and_takes_promises_and_recovers_after_a_trim
 /// log had space reserved for promises, but a starting one had none for its new incarnation.
 #[test]
 fn t19_p31_log_starts_on_a_full_disk_and_accepts_promises() {
-    for spares in 0..3 {
+    for spares in 0..few_or_all(1, 3) {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         let mut slot = 0;
@@ -391,7 +392,7 @@ fn vote_until_it_fails(fs: &SimFs) -> u64 {
 #[test]
 fn t17_acknowledged_writes_survive_any_failed_call() {
     for op in OPS {
-        for skip in 0.. {
+        for skip in (0..).step_by(few_or_all(13, 1)) {
             let fs = SimFs::new();
             open(&fs).unwrap().write(vec![accepted(1, 1, value(1, 8000))]).unwrap();
             fs.fail(op, skip, ErrorKind::Other);

@@ -15,6 +15,7 @@ use paxos_core::value::Value;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{Wal, WalOptions, report};
+use testkit::few_or_all;
 
 use crate::crashes::{Random, Story, expected};
 use crate::support::images::{fill, image, meta, read};
@@ -272,7 +273,7 @@ fn inspection_shows_every_group() {
 fn acknowledged_writes_of_each_group_survive_any_crash() {
     const CALLS: u64 = 70;
     let mut rewritten = 0;
-    for changes in 0.. {
+    for changes in (0..).step_by(few_or_all(37, 1)) {
         let fs = SimFs::new();
         let mut log = Several::open(&fs, 2).unwrap();
         log.write(vec![(QUIET, kept())]).unwrap();
@@ -311,7 +312,7 @@ fn acknowledged_writes_of_each_group_survive_any_crash() {
             break;
         }
     }
-    assert!(rewritten > 50, "the oldest segments were freed: {rewritten}");
+    assert!(rewritten > few_or_all(1, 50), "the oldest segments were freed: {rewritten}");
 }
 
 /// Each rename or directory fsync in turn fails with a full disk, while segments roll and are
@@ -357,7 +358,7 @@ fn full_disk_during_segment_rename_does_not_break_recovery() {
 /// Random histories of three groups, one of which never trims.
 #[test]
 fn random_histories_of_several_groups_survive_crashes() {
-    for seed in 0..300 {
+    for seed in 0..few_or_all(4, 300) {
         let mut random = Random((seed + 1_u64).wrapping_mul(0x9e37_79b9) | 1);
         let fs = SimFs::new();
         let mut stories: [Story; 3] = Default::default();
@@ -433,7 +434,7 @@ fn a_flipped_bit_leaves_every_other_group_whole() {
     let newest = newest_segment(&fs);
     let used = fs.contents(&newest).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let mut lost = [0; 3];
-    for byte in (0..used).step_by(3) {
+    for byte in (0..used).step_by(few_or_all(303, 3)) {
         let copy = fs.fork();
         copy.rot(&newest, byte, (byte % 8) as u8);
         let mut log = Several::open(&copy, 3).unwrap_or_else(|error| panic!("{byte}: {error}"));
@@ -451,7 +452,12 @@ fn a_flipped_bit_leaves_every_other_group_whole() {
             lost[group] += 1;
         }
     }
-    assert!(lost[0] > 500 && lost[1] > 500 && lost[2] > 100, "{lost:?}");
+    assert!(
+        lost[0] > few_or_all(4, 500)
+            && lost[1] > few_or_all(4, 500)
+            && lost[2] > few_or_all(0, 100),
+        "{lost:?}"
+    );
 }
 
 /// A lost block holds records of several groups. Groups that wrote afterwards know whether they

@@ -8,6 +8,7 @@ use paxos_core::port::{Format, StorageError};
 use paxos_storage::Wal;
 use paxos_storage::fs::FileSystem;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::{
     DIR, Open, accepted, ballot, facts, format, newest_segment, open, small, value,
@@ -53,7 +54,7 @@ fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
     let bytes = fs.contents(&older).unwrap();
     assert!(bytes.len() > 4096 + 4 * 104, "the file holds the first run's records");
     let mut noticed = 0;
-    for place in 4096..bytes.len() {
+    for place in (4096..bytes.len()).step_by(few_or_all(23, 1)) {
         let copy = SimFs::new();
         copy.create_dir("/data/wal".as_ref()).unwrap();
         for path in fs.files() {
@@ -71,7 +72,7 @@ fn no_flip_in_a_segment_that_was_taken_over_goes_unnoticed() {
         assert_eq!(found, known, "byte {place}");
         assert!(found.lost.len() <= 1, "byte {place}: {:?}", found.lost);
     }
-    assert!(noticed > 300, "{noticed}");
+    assert!(noticed > few_or_all(13, 300), "{noticed}");
 }
 
 /// Mutant `new-directory-not-synced`: after a power failure, the replica would find no directory

@@ -13,6 +13,7 @@ use paxos_core::value::Value;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::{SimFs, SimOp, SimWal};
 use paxos_storage::{MemoryStorage, Wal, report};
+use testkit::few_or_all;
 
 use crate::support::images::{files, fill, image, meta, read};
 use crate::support::{
@@ -199,7 +200,7 @@ fn check_recovery(fs: &SimFs, succeeded: usize) {
 
 #[test]
 fn crash_at_any_write_of_create_or_retire_recovers() {
-    for changes in 0.. {
+    for changes in (0..).step_by(few_or_all(3, 1)) {
         assert!(changes < 100);
         let fs = SimFs::new();
         let mut log = pinned(&fs);
@@ -207,7 +208,7 @@ fn crash_at_any_write_of_create_or_retire_recovers() {
         let succeeded = change(&mut log);
         // Every subset of what was not fsynced, or of its last six items, and a mere process crash.
         let unsynced = fs.unsynced();
-        for subset in 0..1 << unsynced.min(6) {
+        for subset in (0..1 << unsynced.min(6)).step_by(few_or_all(21, 1)) {
             let fs = fs.fork();
             fs.crash_keeping(|at| subset >> ((unsynced - 1 - at) % 6) & 1 == 1);
             check_recovery(&fs, succeeded);
@@ -225,7 +226,7 @@ fn crash_at_any_write_of_create_or_retire_recovers() {
 fn failure_of_any_call_in_create_or_retire_recovers() {
     let kinds = [ErrorKind::Other, ErrorKind::StorageFull];
     for (op, kind) in OPS.into_iter().flat_map(|op| kinds.map(|kind| (op, kind))) {
-        for skip in 0.. {
+        for skip in (0..).step_by(few_or_all(4, 1)) {
             let fs = SimFs::new();
             let mut log = pinned(&fs);
             fs.fail(op, skip, kind);

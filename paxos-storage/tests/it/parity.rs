@@ -12,6 +12,7 @@ use paxos_storage::report::verify_on;
 use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::{SECTOR_LEN, SimFs};
 use paxos_storage::{Wal, WalOptions};
+use testkit::few_or_all;
 
 use crate::support::images::{image, make, paths, read, store_of};
 use crate::support::{
@@ -110,7 +111,9 @@ fn any_block_of_the_log_is_repaired_with_every_promise_and_vote() {
     for path in segments(&original).into_iter().chain([Path::new(DIR).join("META")]) {
         let bytes = original.contents(&path).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        for offset in (0..bytes.len().min(used + 2 * BLOCK_LEN)).step_by(SECTOR_LEN) {
+        for offset in
+            (0..bytes.len().min(used + 2 * BLOCK_LEN)).step_by(few_or_all(83, 1) * SECTOR_LEN)
+        {
             for fault in FAULTS {
                 let fs = original.fork();
                 damage(&fs, &path, offset, fault);
@@ -142,7 +145,7 @@ fn power_loss_during_a_repair_loses_nothing() {
     let expected = contents(&original.fork()).unwrap();
     damage(&original, &newest_segment(&original), 3 * SECTOR_LEN, Fault::Zeros);
 
-    for seed in 0..120 {
+    for seed in (0..120).step_by(few_or_all(23, 1)) {
         let fs = original.fork();
         fs.cut_power_after(seed % 30);
         let _interrupted = open_groups(&fs);
@@ -185,7 +188,9 @@ fn scrub_restores_the_last_trailer_of_a_cut_a_sealed_and_an_open_segment() {
             assert_eq!(scrub(&scrubber), [], "{place}");
         };
 
-        for offset in (descriptor - 2 * BLOCK_LEN..=descriptor).step_by(SECTOR_LEN) {
+        for offset in
+            (descriptor - 2 * BLOCK_LEN..=descriptor).step_by(few_or_all(2 * BLOCK_LEN, SECTOR_LEN))
+        {
             fs.overwrite(&path, offset, &image(7, BLOCK_LEN.min(end - offset)));
             assert_restored(&format!("noise at {offset}"));
             // The simulated disk heals only whole sectors, and a cut file ends within one.
@@ -261,7 +266,7 @@ fn any_block_of_the_only_snapshot_is_restored() {
         (20_001, SECTOR_LEN, true),
         (4_300_000, (4 << 20) - SECTOR_LEN, false),
     ];
-    for (len, step, compress_snapshots) in cases {
+    for (len, step, compress_snapshots) in cases.into_iter().take(few_or_all(2, cases.len())) {
         let original = disk();
         let options = WalOptions { compress_snapshots, snapshot_block_bytes: 8192, ..small() };
         let wal = Wal::format_on(original.clone(), DIR, &format(), options).unwrap();
@@ -273,7 +278,8 @@ fn any_block_of_the_only_snapshot_is_restored() {
         drop(log);
 
         for path in paths(&original) {
-            let offsets = (0..original.contents(&path).unwrap().len()).step_by(step);
+            let offsets =
+                (0..original.contents(&path).unwrap().len()).step_by(few_or_all(19, 1) * step);
             for (offset, fault) in offsets.flat_map(|offset| FAULTS.map(|fault| (offset, fault))) {
                 let fs = original.fork();
                 damage(&fs, &path, offset, fault);

@@ -21,6 +21,7 @@ use paxos_storage::Wal;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::report::verify_on;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::{DIR, format, small, value};
 
@@ -234,8 +235,8 @@ fn flip_every(step: usize) -> (usize, usize) {
 
 #[test]
 fn x1_a_sample_of_all_bits_is_repaired_from_two_peers() {
-    let (cases, damaged) = flip_every(1009);
-    assert!(cases > 100 && damaged * 4 > cases, "{damaged} of {cases}");
+    let (cases, damaged) = flip_every(few_or_all(20_011, 1009));
+    assert!(cases > few_or_all(5, 100) && damaged * 4 > cases, "{damaged} of {cases}");
 }
 
 #[test]

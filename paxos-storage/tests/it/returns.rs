@@ -8,6 +8,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::port::{Format, Storage, StorageError};
 use paxos_storage::sim::{SimFs, SimOp, SimWal};
 use paxos_storage::{MemoryStorage, Wal, report};
+use testkit::few_or_all;
 
 use crate::lifecycle::{Running, format_of, id, meta_version, open, refusal};
 use crate::support::{DIR, accepted, ballot, value};
@@ -82,7 +83,7 @@ fn returned_replica_is_empty_and_no_id_is_created_twice() {
 
 #[test]
 fn crash_at_any_write_of_a_return_leaves_the_old_replica_none_or_an_empty_one() {
-    for changes in 0.. {
+    for changes in (0..).step_by(few_or_all(3, 1)) {
         assert!(changes < 100);
         let fs = SimFs::new();
         let mut log = used(&fs);
@@ -91,7 +92,7 @@ fn crash_at_any_write_of_a_return_leaves_the_old_replica_none_or_an_empty_one() 
         let is_back = is_retired && come_back(&mut log, RETURNED).is_ok();
 
         let unsynced = fs.unsynced();
-        for subset in 0..1 << unsynced.min(5) {
+        for subset in (0..1 << unsynced.min(5)).step_by(few_or_all(15, 1)) {
             let fs = fs.fork();
             fs.crash_keeping(|at| subset >> ((unsynced - 1 - at) % 5) & 1 == 1);
             assert!(report::verify_on(fs.fork(), DIR).unwrap().start.is_ok());

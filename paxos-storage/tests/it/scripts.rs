@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use paxos_core::sim::play_on;
 use paxos_storage::sim::SimWal;
+use testkit::few_or_all;
 
 /// Removes incarnation numbers. On the real log, a power failure during a start can skip one.
 fn without_lives(text: &str) -> String {
@@ -33,9 +34,12 @@ fn played(path: &Path) -> (String, String) {
 #[test]
 fn every_core_script_matches_its_transcript_on_the_real_log() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../paxos-core/tests/scripts");
+    let mut paths: Vec<_> =
+        fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    paths.sort();
+
     let mut count = 0;
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
+    for path in paths.into_iter().step_by(few_or_all(12, 1)) {
         let (script, told) = played(&path);
         let (told, script) = (without_lives(&told), without_lives(&script));
         let differs = told.lines().zip(script.lines()).find(|(told, expected)| told != expected);

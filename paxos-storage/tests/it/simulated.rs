@@ -3,10 +3,11 @@
 
 use paxos_core::sim::{Limits, Outcome, Plan, Scenario, Totals, run_plan_on, run_seed_on};
 use paxos_storage::sim::SimWal;
+use testkit::few_or_all;
 
 const SEEDS: u64 = 300;
 /// Number of seeds for the old-copy scenario.
-const COPIES: u64 = 100;
+const COPIES: u64 = few_or_all(2, 100);
 
 fn run(seed: u64) -> Outcome {
     run_seed_on(seed, &Limits::default(), |format| Box::new(SimWal::new(format)))
@@ -15,7 +16,7 @@ fn run(seed: u64) -> Outcome {
 /// `SEEDS` overrides the number of seeds, and `FIRST_SEED` the first.
 #[test]
 fn no_seed_breaks_an_invariant_on_the_real_log() {
-    let seeds = std::env::var("SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SEEDS").map_or(few_or_all(3, SEEDS), |seeds| seeds.parse().unwrap());
     let first = std::env::var("FIRST_SEED").map_or(0, |first| first.parse().unwrap());
     let mut totals = Totals::default();
     for seed in first..first + seeds {
@@ -53,7 +54,7 @@ fn replica_restored_from_an_old_copy_elects_no_leader() {
 
 #[test]
 fn the_same_seed_gives_the_same_run_on_the_real_log() {
-    for seed in 0..10 {
+    for seed in 0..few_or_all(1, 10) {
         assert_eq!(run(seed).hash, run(seed).hash, "seed {seed}");
     }
 }

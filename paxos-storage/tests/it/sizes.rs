@@ -14,6 +14,7 @@ use paxos_core::value::{Batch, Command, Value};
 use paxos_storage::scrub::{Outcome, Scrubber};
 use paxos_storage::sim::SimFs;
 use paxos_storage::{Wal, WalOptions};
+use testkit::few_or_all;
 
 use crate::support::images::{image, make, paths, read, store_of};
 use crate::support::{DIR, GROUP, Open, accepted, batches_of, format, scrub, small};
@@ -171,7 +172,7 @@ impl Subject {
 
 /// Writes a first value of every length that gives a different record, then what must still fit.
 fn sweep(segment_len: usize, lens: std::ops::Range<usize>) {
-    for len in lens.step_by(8) {
+    for len in lens.step_by(few_or_all(712, 8)) {
         let mut subject = Subject::new(len as u64, segment_len);
         let mut log = subject.start();
         let unaligned_len = len + subject.rng.below(8) as usize;
@@ -211,7 +212,7 @@ fn full_stripe_may_leave_any_room_for_its_parity_record() {
 /// The limits of a command, the write buffer that is kept, and the longest length in the index.
 #[test]
 fn longest_values_survive_a_bad_block() {
-    for len in [MIB, 7 * MIB, 8 * MIB, 16 * MIB] {
+    for len in [MIB, 7 * MIB, 8 * MIB, 16 * MIB].into_iter().take(few_or_all(1, usize::MAX)) {
         let mut subject = Subject::new(len as u64, MIB);
         let mut log = subject.start();
         subject.append(&mut log, 0, &[len, 1]).unwrap();
@@ -224,7 +225,7 @@ fn longest_values_survive_a_bad_block() {
 
 #[test]
 fn histories_of_two_groups_survive_torn_writes_and_bad_blocks() {
-    for seed in 0..100 {
+    for seed in 0..few_or_all(1, 100) {
         let mut subject = Subject::new(seed, [64, 144, 320][seed as usize % 3] * KIB);
         let mut log = subject.start();
         for _ in 0..40 {
@@ -260,7 +261,7 @@ fn images_of_any_length_survive_a_bad_block() {
     };
 
     let short_lens = (1..=4).flat_map(|rows| near(rows * BLOCK_LEN, 9));
-    for len in (0..10).chain(short_lens).chain(near(4 * MIB, 1)) {
+    for len in (0..10).chain(short_lens).chain(near(4 * MIB, 1)).step_by(few_or_all(19, 1)) {
         let mut rng = Rng::new(len as u64);
         let options = WalOptions {
             snapshot_block_bytes: IMAGE_BLOCK_LEN as u32,

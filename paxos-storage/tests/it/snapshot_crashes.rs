@@ -14,6 +14,7 @@ use paxos_core::ids::Slot;
 use paxos_core::port::StorageError;
 use paxos_storage::Wal;
 use paxos_storage::sim::{SimFs, SimOp};
+use testkit::few_or_all;
 
 use crate::support::images::{CAPACITY, Store, fill, image, make, meta, read, store_of};
 use crate::support::{GROUP, Open, accepted, open, value};
@@ -134,7 +135,7 @@ impl Tally {
             let drawn = 1 << ALL_SUBSETS_OF;
             masks.extend((0..drawn).map(|_| (0..pieces).map(|_| rng.chance(500)).collect()));
         }
-        for mask in &masks {
+        for mask in masks.iter().step_by(few_or_all(7, 1)) {
             let fs = point.fs.fork();
             fs.crash_keeping(|piece| mask[piece]);
             self.check(&fs, point.at, &|| format!("cut after {changes} changes, kept {mask:?}"));
@@ -189,17 +190,20 @@ fn sweep(every: usize) -> Tally {
         if (changes as usize).is_multiple_of(every) {
             tally.cut_starts(&point, changes, every);
         }
-        changes += 1;
+        changes += few_or_all(5, 1);
     }
     assert!(changes > 45, "too few changes: {changes}");
     tally.check(&run(None).unwrap().fs, STEPS.len() - 1, &|| "all of it".to_owned());
-    assert!(tally.ahead > 20 && tally.behind > 200, "cuts on both sides of the commit: {tally:?}");
+    assert!(
+        tally.ahead > few_or_all(0, 20) && tally.behind > few_or_all(10, 200),
+        "cuts on both sides of the commit: {tally:?}"
+    );
     tally
 }
 
 #[test]
 fn p27_a_snapshot_is_whole_or_absent_after_any_crash() {
-    sweep(7);
+    sweep(few_or_all(29, 7));
 }
 
 #[test]

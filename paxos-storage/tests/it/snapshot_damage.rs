@@ -10,6 +10,7 @@ use paxos_core::port::StorageError;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::fs::FileSystem;
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::images::{CAPACITY, files, image, list, make, paths, read, store_of};
 use crate::support::{GROUP, accepted, open, value};
@@ -125,7 +126,7 @@ fn flipped_snapshot_bit_is_reported_or_falls_back_to_older_snapshot() {
         let mut cases = 0;
         for path in paths(&kept.fs) {
             let bytes = kept.fs.contents(&path).unwrap();
-            for place in 0..bytes.len() {
+            for place in (0..bytes.len()).step_by(few_or_all(53, 1)) {
                 let mut flipped = bytes.clone();
                 flipped[place] ^= 1 << (place % 8);
                 let fs = with(&kept.fs, &path, Some(flipped));
@@ -135,7 +136,7 @@ fn flipped_snapshot_bit_is_reported_or_falls_back_to_older_snapshot() {
                 cases += 1;
             }
         }
-        assert!(cases > 900, "{cases}");
+        assert!(cases > few_or_all(16, 900), "{cases}");
     }
 }
 

@@ -8,6 +8,7 @@ use paxos_core::ids::Slot;
 use paxos_core::port::{Storage, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::sim::{SimFs, SimOp};
+use testkit::few_or_all;
 
 use crate::support::images::{
     CAPACITY, Store, files, fill, image, list, make, meta, read, store_of,
@@ -35,7 +36,7 @@ fn failed_snapshot_write_affects_only_that_snapshot() {
     for (name, act) in ACTS {
         for op in OPS {
             for kind in [ErrorKind::Other, ErrorKind::StorageFull] {
-                for skip in 0.. {
+                for skip in (0..).step_by(few_or_all(7, 1)) {
                     let case = format!("{name}: {op:?} {skip} fails with {kind}");
                     let fs = SimFs::new();
                     let mut log = open(&fs).unwrap();
@@ -77,7 +78,7 @@ fn failed_snapshot_write_affects_only_that_snapshot() {
             }
         }
     }
-    assert!(failures > 60, "{failures}");
+    assert!(failures > few_or_all(8, 60), "{failures}");
 }
 
 /// If an image does not fit, its disk space is freed and the log is unaffected.
@@ -86,7 +87,7 @@ fn t19_full_disk_fails_the_snapshot_but_not_the_log() {
     let bytes = image(2, 40 * CAPACITY);
     let facts = meta(9, &bytes);
     let mut full = 0;
-    for room in (0..50 * 512).step_by(300) {
+    for room in (0..50 * 512).step_by(few_or_all(2100, 300)) {
         for (name, act) in ACTS {
             let fs = SimFs::new();
             let mut log = open(&fs).unwrap();
@@ -113,7 +114,7 @@ fn t19_full_disk_fails_the_snapshot_but_not_the_log() {
             assert_eq!(list(&mut store), [9]);
         }
     }
-    assert!(full > 100, "{full}");
+    assert!(full > few_or_all(14, 100), "{full}");
 }
 
 /// The next call retries a failed removal, and the snapshot is not listed in the meantime.

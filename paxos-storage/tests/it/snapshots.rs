@@ -8,6 +8,7 @@ use paxos_core::port::{Format, Storage, StorageError};
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{MemoryStorage, Wal, WalOptions};
+use testkit::few_or_all;
 
 use crate::support::images::{CAPACITY, files, fill, image, list, make, meta, read, store_of};
 use crate::support::{DIR, GROUP, Open, accepted, format, open, small, value};
@@ -132,7 +133,7 @@ fn snapshots_are_listed_oldest_first_and_the_newest_is_never_removed() {
 fn p27_receiving_resumes_after_any_number_of_bytes() {
     let bytes = image(5, 3 * CAPACITY + 100);
     let facts = meta(9, &bytes);
-    for received in 0..=bytes.len() {
+    for received in (0..=bytes.len()).step_by(few_or_all(CAPACITY / 2, 1)) {
         for ending in ["link", "kill", "crash"] {
             let fs = SimFs::new();
             let mut log = open(&fs).unwrap();

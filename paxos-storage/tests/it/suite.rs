@@ -5,11 +5,42 @@ use std::io::ErrorKind;
 
 use paxos_core::ids::GroupId;
 use paxos_core::port::{Format, Storage, StorageError};
-use paxos_core::sim::suite::storage::{Rule, Testbed, run};
+use paxos_core::sim::suite::storage::{Passed, Rule, Testbed, run, run_one};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{MemoryStorage, SharedLog, Wal};
+use testkit::few_or_all;
 
 use crate::support::{DIR, small};
+
+/// The rules that this build checks.
+pub(crate) const RULES: &[Rule] = few_or_all(
+    &[
+        Rule::Lives,
+        Rule::Proofs,
+        Rule::Loads,
+        Rule::Trims,
+        Rule::Failure,
+        Rule::Refusal,
+        Rule::Space,
+    ],
+    &Rule::ALL,
+);
+
+/// Checks [`RULES`] on testbeds from `make`, and panics if one is broken.
+pub(crate) fn check_rules<T: Testbed + 'static>(make: fn() -> T) -> Passed {
+    if RULES == Rule::ALL {
+        return run(make).unwrap();
+    }
+
+    let mut total = Passed::default();
+    for rule in RULES {
+        let passed = run_one(*rule, make).unwrap();
+        total.kept.extend(passed.kept);
+        total.unchecked.extend(passed.unchecked);
+        total.unchecked_clauses.extend(passed.unchecked_clauses);
+    }
+    total
+}
 
 /// The real log on a simulated device.
 #[derive(Default)]
@@ -59,9 +90,9 @@ impl Testbed for Device {
 
 #[test]
 fn wal_passes_the_conformance_suite() {
-    let passed = run(Device::default).unwrap();
+    let passed = check_rules(Device::default);
     assert!(passed.unchecked_clauses.iter().all(|clause| clause.contains("a review")), "{passed}");
-    assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
+    assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
 }
 
 /// A shared log in which the suite uses one of two groups.
@@ -99,8 +130,8 @@ impl Testbed for Shared {
 
 #[test]
 fn shared_log_group_passes_the_conformance_suite() {
-    let passed = run(Shared::default).unwrap();
-    assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
+    let passed = check_rules(Shared::default);
+    assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
 }
 
 /// The in-memory storage, which can fail but cannot run out of space.
@@ -129,6 +160,6 @@ impl Testbed for Memory {
 
 #[test]
 fn memory_storage_passes_the_conformance_suite_except_disk_space() {
-    let passed = run(Memory::default).unwrap();
+    let passed = check_rules(Memory::default);
     assert_eq!(passed.unchecked, [Rule::Space]);
 }

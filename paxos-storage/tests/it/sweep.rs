@@ -24,6 +24,7 @@ use paxos_core::sim::Rng;
 use paxos_storage::fs::FileSystem;
 use paxos_storage::sim::{SECTOR_LEN, SimFs};
 use paxos_storage::{MemoryStorage, Wal};
+use testkit::few_or_all;
 
 use crate::support::{
     Contents, Open, accepted, ballot, facts, format, hidden_loss, newest_segment, open, value,
@@ -49,7 +50,10 @@ struct Effort {
 }
 
 const WHOLE: Effort = Effort { points: 1, tears: 1, starts: 1, bits: 1, blocks: 1 };
-const SAMPLE: Effort = Effort { points: 23, tears: 37, starts: 9, bits: 701, blocks: 97 };
+const SAMPLE: Effort = few_or_all(
+    Effort { points: 199, tears: 499, starts: 99, bits: 200_003, blocks: 997 },
+    Effort { points: 23, tears: 37, starts: 9, bits: 701, blocks: 97 },
+);
 
 /// Outcome counts of a sweep.
 #[derive(Debug, Default)]
@@ -480,7 +484,7 @@ impl Sweep {
 fn a_sample_of_all_crashes_loses_nothing_acknowledged() {
     let mut sweep = Sweep::new();
     sweep.crashes(SAMPLE);
-    assert!(sweep.tally.cases > 500, "{:?}", sweep.tally);
+    assert!(sweep.tally.cases > few_or_all(50, 500), "{:?}", sweep.tally);
 }
 
 #[test]
@@ -488,7 +492,13 @@ fn sampled_damage_is_harmless_or_reported() {
     let mut sweep = Sweep::new();
     sweep.damages(SAMPLE);
     let Tally { cases, whole, doubtful, named, unvouched } = sweep.tally;
-    assert!(cases > 500 && whole > 50 && named + doubtful > 200, "{:?}", sweep.tally);
+    assert!(
+        cases > few_or_all(20, 500)
+            && whole > few_or_all(2, 50)
+            && named + doubtful > few_or_all(8, 200),
+        "{:?}",
+        sweep.tally
+    );
     assert!(unvouched < cases / 10, "{:?}", sweep.tally);
 }
 

@@ -10,6 +10,7 @@ use paxos_core::port::StorageError;
 use paxos_core::value::Value;
 use paxos_storage::report::{Entry, Loss, Verification, list_on, verify_on};
 use paxos_storage::sim::SimFs;
+use testkit::few_or_all;
 
 use crate::support::images::{self, image, store_of};
 use crate::support::{DIR, accepted, ballot, open, open_wal, value, with_slashes};
@@ -59,7 +60,9 @@ fn p20_every_flipped_bit_is_reported_with_its_location() {
         // data.
         let padding = if end > 4096 { 100..4080 } else { 0..0 };
         let step = if path.to_string_lossy().ends_with("image") { 13 } else { 1 };
-        for byte in (0..end).step_by(step).filter(|byte| !padding.contains(byte)) {
+        for byte in
+            (0..end).step_by(few_or_all(29, 1) * step).filter(|byte| !padding.contains(byte))
+        {
             let bit = (byte * 5 % 8) as u8;
             let copy = fs.fork();
             copy.rot(path, byte, bit);
@@ -82,14 +85,17 @@ fn p20_every_flipped_bit_is_reported_with_its_location() {
             }
         }
     }
-    assert!(flips > 1000 && lost > 50, "{flips} flips, {lost} slots lost");
+    assert!(
+        flips > few_or_all(34, 1000) && lost > few_or_all(1, 50),
+        "{flips} flips, {lost} slots lost"
+    );
 }
 
 /// A torn write after a power failure is not reported as damage.
 #[test]
 fn p20_torn_write_is_not_reported_as_damage() {
     let mut torn = 0;
-    for seed in 0..120 {
+    for seed in (0..120).step_by(few_or_all(7, 1)) {
         let fs = SimFs::new();
         let mut log = open(&fs).unwrap();
         for slot in 1..40 {
@@ -109,7 +115,7 @@ fn p20_torn_write_is_not_reported_as_damage() {
         let inspection = paxos_storage::inspect::Inspection::open_on(fs.clone(), DIR).unwrap();
         torn += u32::from(inspection.torn_bytes() > 0);
     }
-    assert!(torn > 10, "too few torn writes: {torn}");
+    assert!(torn > few_or_all(0, 10), "too few torn writes: {torn}");
 }
 
 /// Covers a zeroed sector, a truncated file and missing files.

@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use paxos_core::port::{DiskSpace, Format, Storage, StorageError};
-use paxos_core::sim::suite::storage::{Rule, Testbed, run};
+use paxos_core::sim::suite::storage::Testbed;
 use paxos_storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
+
+use crate::suite::{RULES, check_rules};
 
 /// The size of an image's chunks, and the first byte of their keys.
 const CHUNK_BYTES: usize = 250_000;
@@ -113,6 +115,6 @@ impl Testbed for Map {
 
 #[test]
 fn ordered_storage_passes_the_conformance_suite() {
-    let passed = run(Map::default).unwrap();
-    assert_eq!(passed.kept, Rule::ALL, "{passed}");
+    let passed = check_rules(Map::default);
+    assert_eq!(passed.kept, RULES, "{passed}");
 }

@@ -10,7 +10,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 use paxos_storage::MemoryStorage;
 use paxos_storage::ordered::OrderedStorage;
-use testkit::Rng;
+use testkit::{Rng, few_or_all};
 
 use super::{CHUNK, CHUNK_BYTES, Map};
 use crate::support::images::{Store, image, meta};
@@ -240,7 +240,7 @@ fn check(seed: u64) {
 
 #[test]
 fn ordered_storage_matches_the_model() {
-    (0..12).for_each(check);
+    (0..few_or_all(1, 12)).for_each(check);
 }
 
 #[test]

@@ -60,8 +60,7 @@ impl StateMachine for Counter {
 }
 
 fn simulation(levels: &'static [u32]) -> Simulation<Counter> {
-    let seeds = std::env::var("LEVEL_SEEDS")
-        .map_or(testkit::few_or_all(2, 16), |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("LEVEL_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
     Simulation::new(Counter::default, |rng| Question::Command(*rng.pick(levels)))
         .limits(Limits { commands: 40, ..Limits::default() })
         .digest(digest_of)
@@ -69,6 +68,7 @@ fn simulation(levels: &'static [u32]) -> Simulation<Counter> {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn the_log_is_raised_when_a_command_needs_it() {
     for levels in [&[1][..], &[0, 1, 2]] {
         let report = simulation(levels).linearizable_as_itself().run().unwrap();

@@ -83,7 +83,6 @@ fn timer_that_clients_keep_moving_never_fires_early_or_twice_through_restarts() 
 /// **W3** If a timer has the time and the command of the previous one, or commands of timers fail or are rejected, the
 /// next attempt follows after a pause that doubles from 10 ms to 30 s.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn timer_that_its_command_does_not_clear_slows_down_and_is_reported() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -102,6 +101,7 @@ fn timer_that_its_command_does_not_clear_slows_down_and_is_reported() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn group_is_quiescent_until_its_timer_fires() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -113,6 +113,11 @@ impl Log {
         self.first
     }
 
+    /// Returns the last evicted slot that can be read back.
+    pub(crate) fn loadable(&self) -> Slot {
+        self.loadable
+    }
+
     fn committed(&self) -> Slot {
         self.first.plus(self.tail.len() as u64).previous()
     }

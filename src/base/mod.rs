@@ -2,6 +2,8 @@
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 pub(crate) mod audit;
+#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only for apps"))]
+pub(crate) mod audit_dir;
 pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod delay;
@@ -12,3 +14,5 @@ pub(crate) mod migration_step;
 pub(crate) mod platform;
 pub(crate) mod priority;
 pub(crate) mod problem;
+#[cfg_attr(not(feature = "tables"), allow(dead_code, reason = "only for tables"))]
+pub(crate) mod skips;

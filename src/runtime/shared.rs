@@ -20,6 +20,7 @@ use crate::base::audit::{SharedAudit, Standing};
 use crate::base::clock::Clock;
 use crate::base::home::HomeRuntime;
 use crate::base::problem::{Problem, Problems};
+use crate::base::skips::SharedSkips;
 use crate::runtime::compat::Checker;
 use crate::runtime::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
 use crate::runtime::pipeline::admission::{Admission, ClientBucket};
@@ -117,6 +118,8 @@ pub(crate) struct Shared {
     pub(crate) is_catalog: AtomicBool,
     /// Present if the node takes part in audits.
     pub(crate) audit: OnceLock<Arc<SharedAudit>>,
+    /// Present if it does so with tables.
+    pub(crate) skips: OnceLock<Arc<SharedSkips>>,
     /// Present if the state machine lists migrations.
     migrations: Mutex<Option<Arc<dyn Migrations>>>,
     /// The name of the application, for backups.
@@ -199,6 +202,7 @@ impl Shared {
             level_hold: Hold::default(),
             is_catalog: AtomicBool::new(false),
             audit: OnceLock::new(),
+            skips: OnceLock::new(),
             migrations: Mutex::new(None),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
@@ -299,6 +303,11 @@ impl Shared {
         self.audit.get()?.unconfirmed_panic()
     }
 
+    /// Returns whether a membership lacks a silent member that alone may have applied a command.
+    pub(crate) fn drops_needed_member(&self, next: &Membership) -> bool {
+        self.skips.get().is_some_and(|skips| skips.needed().iter().any(|id| !next.contains(*id)))
+    }
+
     pub(crate) fn migrations(&self) -> Option<Arc<dyn Migrations>> {
         self.migrations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -349,10 +358,10 @@ impl Shared {
         self.audit.get()?.standing(Standing::replay_objection)
     }
 
-    /// Returns whether the state is incomplete, or has diverged and no repair is under way that is
-    /// worth waiting for.
+    /// Returns whether the state is incomplete or stuck at a panic, or has diverged and no repair is
+    /// under way that is worth waiting for.
     pub(crate) fn refuses_requests(&self) -> bool {
-        if self.is_incomplete() {
+        if self.is_incomplete() || self.skips.get().is_some_and(|skips| skips.is_overdue()) {
             return true;
         }
 

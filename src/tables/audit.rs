@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Nothing here reads the disk, or keeps a reader or a file open.
+//! - Nothing here reads the tables' file, or keeps it or a reader open.
 
 use core::any::Any;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use paxos_core::ids::Slot;
 
-use super::panics;
+use super::panics::{self, Panics};
 use super::rows::Summary;
 use super::schema::Schema;
 use super::state::State;
@@ -24,7 +24,9 @@ use crate::base::audit::{
     Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, Measurement,
     Replayable, SharedAudit, Standing, StateAccess, Subject,
 };
+use crate::base::skips::{Cause, Plan, SharedSkips};
 use crate::types::codec::cbor::fields::hash_bytes;
+use crate::types::codec::program::linked_program;
 
 /// The digest of each table that has rows.
 #[derive(Debug)]
@@ -67,6 +69,8 @@ pub(super) struct Audited {
     /// The state after the last command or copy.
     current: Mutex<(Slot, Arc<Summary>)>,
     audit: OnceLock<Arc<SharedAudit>>,
+    skips: OnceLock<Arc<SharedSkips>>,
+    build: fn() -> Option<u64>,
     last_panic: AtomicU64,
 }
 
@@ -75,7 +79,15 @@ impl Audited {
         let tables = schema.own_tables().iter();
         let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
-        Self { program, declared, current, audit: OnceLock::new(), last_panic: AtomicU64::new(0) }
+        Self {
+            program,
+            declared,
+            current,
+            audit: OnceLock::new(),
+            skips: OnceLock::new(),
+            build: schema.program,
+            last_panic: AtomicU64::new(0),
+        }
     }
 
     /// Reads the last panic of tables that were just opened or restored.
@@ -110,16 +122,45 @@ impl Audited {
         self.audit.get().is_none_or(|audit| audit.standing(Standing::replay_objection).is_none())
     }
 
-    /// Returns whether a panic may cost only its command, because audits find a replica that has it alone.
+    /// Returns whether a panic may cost only its command, because the replicas agree on that.
     pub(super) fn compares_panics(&self) -> bool {
         cfg!(panic = "unwind") && self.audit.get().is_some()
     }
 
-    pub(super) fn on_panic(&self, slot: Slot) {
+    /// Returns how to apply the commands of a slot, or `None` if they must wait. Rule H24.
+    pub(super) fn begin(&self, slot: Slot) -> Option<Plan> {
+        self.skips.get().map_or(Some(Plan::default()), |skips| skips.rules().begin(slot))
+    }
+
+    /// Reports the panics because of which the tables remain before a slot. Rule H25.
+    pub(super) fn on_stuck(&self, panics: Panics, before: &Summary) {
+        let cause = if before.indexes.values().any(|index| !index.is_usable()) {
+            Cause::Index
+        } else if self.audit.get().is_some_and(|audit| audit.is_diverged()) {
+            Cause::State
+        } else {
+            Cause::Build
+        };
+        let skips = self.skips.get().expect("other tables do not catch panics");
+        skips.on_panic(panics.undecided, cause, panics.last);
+    }
+
+    /// Notes a slot whose panics were skipped or undone.
+    pub(super) fn on_panic(&self, slot: Slot, panics: &Panics) {
         self.last_panic.store(slot.number(), Ordering::Relaxed);
-        if let Some(audit) = self.audit.get() {
+        if let Some(audit) = self.audit.get().filter(|_| !panics.undecided.is_empty()) {
             audit.change(|standing| standing.on_panic(slot));
         }
+    }
+
+    /// Notes a slot before it is answered. It writes a few bytes, without an fsync.
+    pub(super) fn on_applied(&self, slot: Slot) -> io::Result<()> {
+        let Some((audit, skips)) = self.audit.get().zip(self.skips.get()) else { return Ok(()) };
+        // A replay that has changed is neither answered nor stored.
+        if audit.is_diverged() && !self.may_be_stored() {
+            return Ok(());
+        }
+        skips.on_progress(slot, self.last_panic(), audit.unconfirmed_panic().is_none())
     }
 
     /// The first field covers all rows. The others only name the table that differs.
@@ -177,6 +218,8 @@ impl Replayable for Audited {
             declared: Vec::new(),
             current,
             audit,
+            skips: OnceLock::new(),
+            build: self.build,
             last_panic,
         }))
     }
@@ -204,6 +247,16 @@ impl Replayable for Audited {
 
     fn last_panic(&self) -> Slot {
         Slot::new(self.last_panic.load(Ordering::Relaxed))
+    }
+
+    fn build(&self) -> Option<u64> {
+        // The executable says nothing about the code in a shared library.
+        let is_shared = cfg!(target_os = "linux") && linked_program::<Self>().is_none();
+        if is_shared { None } else { (self.build)() }
+    }
+
+    fn observe_skips(&self, skips: &Arc<SharedSkips>) {
+        self.skips.get_or_init(|| Arc::clone(skips));
     }
 
     fn observe(&self, audit: &Arc<SharedAudit>) {

@@ -263,7 +263,7 @@ impl<'a, I: Key, K: Key, V: Value> IndexView<'a, I, K, V> {
         let mut runs = KeyRuns::new(&view.state, keys.bounds());
         let entries = core::iter::from_fn(move || view.or_unwind(runs.advance()));
         let seconds = entries.filter(|(_, count)| *count == 2);
-        seconds.map(move |(key, _)| view.or_unwind(keys.decode_key(&key)))
+        seconds.map(move |(key, _)| view.or_fail(keys.decode_key(&key)))
     }
 
     fn rows_in(&self, range: Bounds) -> Rows<'a, (I, K), V> {

@@ -170,10 +170,13 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
+        // The apply task sees that the slot waits, and expects no replies.
+        let Some(plan) = self.audited.begin(slot) else { return Vec::new() };
         let collision = self.pacing.as_ref().and_then(Pacing::collision);
         let spans = CommandSpans::current();
         let apply = move |tx: &mut Transaction, cx: &Context| {
             tx.collision.clone_from(&collision);
+            tx.plan = Some(plan.clone());
             let run = |(index, command)| {
                 Reply::of(tx.run_command(|tx| spans.in_scope(index, || A::apply(tx, cx, command))))
             };

@@ -1,11 +1,11 @@
-//! Makes a panic in an app's code cost only its own command. Rules H22 and H23.
+//! Makes a panic in an app's code cost only its own command. See "Panics" in protocol.md.
 //!
 //! # Invariants
 //!
 //! - Each panic changes a row, so replicas that differ in their panics differ in their digests for good.
 
 use core::any::Any;
-use core::cell::Cell;
+use core::cell::RefCell;
 use std::sync::Once;
 use std::{io, panic};
 
@@ -23,11 +23,13 @@ use crate::types::error::{PANIC_TAG, panic_message};
 /// The note with a hash of the positions of all commands that have panicked, and the slot of the last.
 const POSITIONS: &str = "paxos:panics";
 const PROBLEM: &str = "command_panicked";
+const REMEDY: &str =
+    "roll out a release that corrects the code (docs/tables.md, \"Correcting a panic\")";
 /// A message may quote a whole row.
 const MESSAGE_CHARS_MAX: usize = 500;
 
 thread_local! {
-    static PLACE: Cell<Option<String>> = const { Cell::new(None) };
+    static PLACE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Notes the place of each panic, which only a hook is told, and then calls the previous hook.
@@ -38,7 +40,7 @@ pub(super) fn watch_places() {
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             // The thread may be ending.
-            let _ = PLACE.try_with(|place| place.set(info.location().map(ToString::to_string)));
+            let _ = PLACE.try_with(|place| place.replace(info.location().map(ToString::to_string)));
             previous_hook(info);
         }));
     });
@@ -59,7 +61,9 @@ pub(super) fn last_slot(schema: &Schema, state: &State) -> io::Result<Slot> {
 pub(super) struct Panics {
     pub(super) count: u64,
     /// The place and the message of the last.
-    last: String,
+    pub(super) last: String,
+    /// The positions of those that the log has not skipped.
+    pub(super) undecided: Vec<u32>,
 }
 
 impl Panics {
@@ -68,19 +72,39 @@ impl Panics {
         PLACE.take().is_some()
     }
 
+    /// Like [`Panics::forget_place`], but keeps the place.
+    pub(super) fn has_place() -> bool {
+        PLACE.with_borrow(Option::is_some)
+    }
+
     pub(super) fn add_and_report(&mut self, new: Self, dir: &StateDir) {
-        *self = Self { count: self.count + new.count, last: new.last };
+        self.count += new.count;
+        self.last = new.last;
         let cause = format!(
             "commands that have panicked since this start, and were undone: {}; the last one {}",
             self.count, self.last
         );
-        let remedy = "roll out a release that corrects the code, behind a level if such commands may arrive \
-                      meanwhile (docs/tables.md, \"When a command or a read fails\")";
-        dir.report_problem(Problem::warning(PROBLEM, cause, remedy));
+        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY));
+    }
+
+    /// The warning stays if the replica takes a copy instead.
+    pub(super) fn report_undecided(&self, dir: &StateDir) {
+        let cause = format!("this build could not apply a command, which {}", self.last);
+        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY));
     }
 }
 
 impl Transaction {
+    /// Returns whether the log skips the last command.
+    pub(super) fn is_skipped(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.skipped.contains(&(self.commands as u32)))
+    }
+
+    /// Returns whether a panic must wait for the log. The steps of migrations have no plan.
+    pub(super) fn stops_at_panics(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| !plan.undoes_panics)
+    }
+
     /// Records that the last command has panicked and was undone. Returns the reason for its caller.
     #[cold]
     pub(super) fn record_panic(&mut self, panic: &(dyn Any + Send)) -> String {
@@ -95,7 +119,11 @@ impl Transaction {
             .take()
             .map_or_else(|| "in the app's code".to_owned(), |place| format!("at {place}"));
         let last = format!("{PANIC_TAG}{place}: {:.MESSAGE_CHARS_MAX$}", panic_message(panic));
-        self.panics = Panics { count: self.panics.count + 1, last: last.clone() };
+        self.panics.count += 1;
+        self.panics.last.clone_from(&last);
+        if !self.is_skipped() {
+            self.panics.undecided.push(self.commands as u32);
+        }
         // The next release may not panic, so it must not replay this command.
         self.must_be_stored = true;
         last

@@ -181,7 +181,9 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
             row = view.or_fail(row_of_entry(view, self.keys, table, &key[row.hash as usize..]));
         }
 
-        let key = view.or_unwind(self.keys.decode_key(&key[self.start().len() - PREFIX_BYTES..]));
+        let key = self.keys.decode_key(&key[self.start().len() - PREFIX_BYTES..]);
+        // No check at the start covers the keys of an index.
+        let key = if self.indexed.is_some() { view.or_fail(key) } else { view.or_unwind(key) };
         let table = self.indexed.unwrap_or(self.keys);
         Some((key, view.or_unwind(table.decode(&row, view.is_for_command))))
     }

@@ -133,7 +133,8 @@ impl Store {
         self.buffer.open_copy(&self.dir)
     }
 
-    /// Lets `apply` change the state as of `slot`, with the highest clock so far.
+    /// Lets `apply` change the state as of `slot`, with the highest clock so far. A panic that the
+    /// log must decide leaves the state as it was.
     pub(super) fn apply(
         &self,
         slot: Slot,
@@ -160,7 +161,6 @@ impl Store {
         Arc::make_mut(&mut view.state.summary).clock = clock;
         view.refusal = Some(OnceLock::new());
         view.is_panic = audited.compares_panics().then(AtomicBool::default);
-        Panics::forget_place();
 
         let mut transaction = Transaction::on(view);
         apply(&mut transaction, clock);
@@ -168,11 +168,17 @@ impl Store {
         let duplicates = core::mem::take(&mut transaction.duplicates);
         let panics = core::mem::take(&mut transaction.panics);
         let must_be_stored = transaction.must_be_stored;
+        let is_stuck = transaction.stops_at_panics() && !panics.undecided.is_empty();
         let state = transaction.finish()?;
+        if is_stuck {
+            panics.report_undecided(&self.dir);
+            audited.on_stuck(panics, &self.state().summary);
+            return Ok(());
+        }
         known.update(duplicates, &self.dir, &self.schema, &state)?;
 
         if panics.count > 0 {
-            audited.on_panic(slot);
+            audited.on_panic(slot, &panics);
             self.panics
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -185,6 +191,7 @@ impl Store {
             self.buffer.sync(slot)?;
         }
 
+        audited.on_applied(slot)?;
         self.watchers.on_change(changed);
         Ok(())
     }

@@ -19,6 +19,7 @@ use super::state::State;
 use super::unique::Duplicate;
 use super::view::View;
 use super::watchers::{self, TableSet};
+use crate::base::skips::Plan;
 
 /// The limits of a table's sample keys, which are written with every commit.
 const SAMPLE_KEYS_MAX: usize = 64;
@@ -43,6 +44,7 @@ pub struct Transaction {
     /// The number of commands that have begun.
     pub(super) commands: u64,
     pub(super) panics: Panics,
+    pub(super) plan: Option<Plan>,
     /// Whether the state must be durable before anything depends on this slot.
     pub(super) must_be_stored: bool,
     /// The key at which a move is blocked.
@@ -107,6 +109,7 @@ impl Transaction {
             spill: None,
             commands: 0,
             panics: Panics::default(),
+            plan: None,
             must_be_stored: false,
             collision: None,
         }
@@ -225,13 +228,16 @@ impl Transaction {
         command: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<Result<T, E>, String> {
         self.commands += 1;
+        Panics::forget_place();
+        // A skipped command runs too, so that its caller learns where it panics.
+        let is_skipped = self.is_skipped();
         self.is_in_attempt = true;
         let outcome = catch_unwind(AssertUnwindSafe(|| command(self)));
         self.is_in_attempt = false;
 
         // The command may have caught the unwinding.
         let refusal = self.view.refusal.as_mut().and_then(OnceLock::take);
-        if refusal.is_none() && matches!(outcome, Ok(Ok(_))) {
+        if refusal.is_none() && matches!(outcome, Ok(Ok(_))) && !is_skipped {
             self.undo.clear();
         } else {
             self.roll_back(0);
@@ -245,10 +251,21 @@ impl Transaction {
             .filter(|_| !has_failed)
             .map(|flag| core::mem::take(flag.get_mut()));
         match (refusal, outcome) {
+            (None, Ok(_)) if is_skipped => {
+                Err(self.record_panic(&"in the build of another member"))
+            }
             (None, Ok(outcome)) => Ok(outcome),
             (Some(reason), _) if is_panic == Some(true) => Err(self.record_panic(&reason)),
+            // A corrected codec or migration would accept the row.
+            (Some(reason), _)
+                if is_skipped
+                    || is_panic.is_some() && self.stops_at_panics() && Panics::has_place() =>
+            {
+                self.record_panic(&reason);
+                Err(reason)
+            }
             (Some(reason), _) => {
-                // Release 0.1.5 refuses a row whose code panics without a note, and a later one may accept it.
+                // An earlier release refuses a row whose code panics without a note, and a later one may accept it.
                 self.must_be_stored |= Panics::forget_place();
                 Err(reason)
             }

@@ -30,7 +30,18 @@ impl Replica {
     /// Reads one page of the delivered slots in `from..=through`, limited by
     /// [`crate::config::Config::page_bytes_max`].
     pub fn read_log(&mut self, from: Slot, through: Slot) -> LogPage {
-        let through = through.min(self.log.delivered());
+        self.read_page(from, through.min(self.log.delivered()))
+    }
+
+    /// Like [`Replica::read_log`], but also reads the committed slots beyond the apply window. They
+    /// may not be durable here yet, so they must not be applied.
+    pub fn read_committed(&mut self, from: Slot) -> LogPage {
+        let is_in_memory = from >= self.log.first();
+        let through = if is_in_memory { self.learner.committed() } else { self.log.loadable() };
+        self.read_page(from, through)
+    }
+
+    fn read_page(&mut self, from: Slot, through: Slot) -> LogPage {
         if from <= self.log.trimmed() {
             return LogPage::Trimmed { first: self.log.trimmed().next() };
         }

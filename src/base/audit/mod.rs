@@ -5,7 +5,6 @@
 //! of its state at that slot. The leader then proposes a verdict, if it changes anything.
 //! [`rules`] makes every decision. The other modules connect it to a node.
 
-mod files;
 mod pauses;
 mod rules;
 mod shared;
@@ -20,10 +19,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 
-pub(crate) use self::files::{AuditDir, Durability};
 pub(crate) use self::pauses::Pauses;
 pub(crate) use self::rules::*;
 pub(crate) use self::shared::SharedAudit;
+pub(crate) use crate::base::audit_dir::{AuditDir, Durability};
+use crate::base::skips::SharedSkips;
 
 /// The settings of a node that audits depend on.
 #[derive(Clone, Debug)]
@@ -97,6 +97,12 @@ pub(crate) trait Replayable: Send + Sync {
     }
     /// Gives the audit to a state that stores itself when it is closed. Rule H20.
     fn observe(&self, _audit: &Arc<SharedAudit>) {}
+    /// Gives tables the rules that say which commands they skip.
+    fn observe_skips(&self, _skips: &Arc<SharedSkips>) {}
+    /// Identifies all code of tables. It may read the whole executable.
+    fn build(&self) -> Option<u64> {
+        None
+    }
     /// Returns the last slot in which a command of this state has panicked, or zero. Rule H22.
     fn last_panic(&self) -> Slot {
         Slot::ZERO

@@ -335,6 +335,9 @@ pub(crate) enum Verb {
     ///
     /// Use it when replicas differ, and the voters that could decide between them cannot be
     /// started. Each node has saved its state under audit/GROUP in its directory.
+    ///
+    /// On tables that are stuck at a panic, it skips that command, although a member may have
+    /// answered it.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("60")))]
     KeepState(OneNode),
 

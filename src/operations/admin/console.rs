@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 22] = [
+const PRIVATE_PROBLEMS: [&str; 23] = [
     "stopped",
     "state_damaged",
     "state_diverged",
@@ -49,6 +49,7 @@ const PRIVATE_PROBLEMS: [&str; 22] = [
     "scrub_failed",
     "duplicate_keys",
     "command_panicked",
+    "stuck_at_panic",
     "index_unusable",
     "migration_blocked",
     "timer_panicked",

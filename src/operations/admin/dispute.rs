@@ -1,12 +1,13 @@
-//! Settles a dispute between states in favour of one replica, on an operator's order.
+//! Settles a dispute between states, or about a command that has panicked, on an operator's order.
 
 use core::time::Duration;
 
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::base::audit::{Choice, Standing};
+use crate::base::skips::SharedSkips;
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
 use crate::runtime::mailbox::Control;
@@ -25,10 +26,37 @@ pub struct KeptStateReport {
     pub replica: ReplicaId,
 }
 
+async fn await_skip(skips: &SharedSkips, slot: Slot) -> Result<(), &'static str> {
+    let tables = || skips.rules().tables();
+    let passed = async {
+        while tables().applied < slot.number() {
+            sleep(ASK_INTERVAL).await;
+        }
+    };
+    timeout(VERDICT_TIMEOUT, passed).await.map_err(|_| {
+        "the command is not skipped yet: that needs a majority that has panicked, and that no \
+         running replica has applied it; the order stands until this node restarts"
+    })?;
+
+    if tables().last_panic < slot.number() {
+        return Err("another replica has applied the command, so it stands");
+    }
+    Ok(())
+}
+
 /// Marks the replica's state as chosen, and waits for the verdict.
 pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
     let failed =
         |reason: &str| Answer::Error(Fault { code: FaultCode::Failed, reason: reason.to_owned() });
+    if let Some(skips) = shared.skips.get() {
+        let ordered = skips.rules().order_skip();
+        if let Some(slot) = ordered {
+            let outcome = await_skip(skips, slot).await;
+            return outcome
+                .map_or_else(failed, |()| Answer::StateKept(KeptStateReport { replica }));
+        }
+    }
+
     let Some(audit) = shared.audit.get().filter(|audit| audit.change(Standing::choose)) else {
         return failed("this replica's state is not waiting for a choice; see `paxosctl health`");
     };

@@ -134,8 +134,10 @@ impl Driver {
         if self.intake.requests.is_empty() && self.approvals.is_empty() {
             return;
         }
-        // Rules H18 and H22.
-        let is_waiting = self.shared.is_unverified() || self.shared.unconfirmed_panic().is_some();
+        // Rules H18, H22 and H25.
+        let is_waiting = self.shared.is_unverified()
+            || self.shared.unconfirmed_panic().is_some()
+            || self.skipping.is_stuck();
         if is_waiting && !self.shared.refuses_requests() {
             return self.hold_arrived();
         }

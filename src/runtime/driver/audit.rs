@@ -161,11 +161,13 @@ impl Driver {
             }
             AuditEvent::Captured { pauses_long } => self.on_captured(pauses_long),
             AuditEvent::Recorded { pause } => self.on_recorded(pause, now),
+            AuditEvent::Paused => self.skipping.on_paused(),
+            AuditEvent::CopyAbandoned(source) => self.on_copy_abandoned(source),
             AuditEvent::Image(image) => self.repair.offer(image),
             AuditEvent::Repair { above, source, snapshot_tx } => {
                 let patience = |audit: &Audit| {
                     source
-                        .is_none_or(|id| audit.accepts_source(self, id))
+                        .is_none_or(|id| self.skipping.is_stuck() || audit.accepts_source(self, id))
                         .then(|| audit.peer_timeout(self))
                 };
                 if let Some(peer_timeout) = self.read_audit(patience).flatten() {
@@ -217,6 +219,9 @@ impl Driver {
         slot: Slot,
         frame: AuditFrame,
     ) {
+        if let AuditFrame::Skip(bytes) = &frame {
+            return self.on_skip_frame(from, bytes);
+        }
         if let AuditFrame::Turn(frame) = frame
             && self.audit_subject().is_some()
         {

@@ -49,6 +49,11 @@ impl Driver {
     /// Makes the snapshot that the pending trim needs, and then trims.
     pub(super) fn advance_pending_trim(&mut self, now: Time) {
         let snapshots = &mut self.snapshots;
+        // Paused tables may wait for an entry that a full log cannot take.
+        if let Some(trim) = snapshots.pending_trim.as_mut().filter(|_| self.skipping.is_paused()) {
+            trim.through = trim.through.min(self.intake.reported);
+        }
+
         let Some(PendingTrim { through, grace_until }) = snapshots.pending_trim else { return };
         snapshots.senders.forget_silent(now);
 

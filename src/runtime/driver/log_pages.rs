@@ -49,7 +49,7 @@ impl Driver {
     /// replica's instead.
     pub(super) fn serve_loaded(&mut self, ticket: LoadTicket, loaded: Loaded) -> Option<Loaded> {
         let Some(request) = self.pages.0.remove(&ticket) else {
-            return Some(loaded);
+            return self.on_read_ahead(ticket, loaded);
         };
 
         let page = if loaded.values.is_empty() {

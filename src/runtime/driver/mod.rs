@@ -42,6 +42,7 @@ mod send;
 mod shared_links;
 #[cfg(feature = "sim")]
 mod sim_access;
+mod skips;
 mod slowdown;
 mod snapshot;
 mod snapshot_requests;
@@ -164,6 +165,7 @@ pub(crate) struct Driver {
     outvoted: Option<Box<(Slot, StopReason)>>,
     records: Option<Box<RecordSchedule>>,
     repair: Repair,
+    skipping: skips::Skipping,
     history: HistoryCheck,
     releases: Releases,
     peer_configs: PeerConfigs,
@@ -365,6 +367,7 @@ impl Driver {
         self.on_controls(now);
         self.start_transfers(now);
         self.begin_changes(now);
+        self.tend_skips(now);
         self.tend_audit(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);

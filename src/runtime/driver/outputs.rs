@@ -90,6 +90,7 @@ impl Driver {
         self.intake.unreported_bytes += bytes;
         self.snapshots.count_delivered(slot, bytes);
         self.history.on_committed(slot, value);
+        self.read_for_skips(slot, core::slice::from_ref(value));
         self.intake.delivered = slot;
     }
 

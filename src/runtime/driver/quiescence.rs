@@ -341,7 +341,8 @@ impl Driver {
             return;
         }
 
-        let is_auditing = self.read_audit(|audit| audit.is_busy(now)) == Some(true);
+        let is_auditing = self.read_audit(|audit| audit.is_busy(now)) == Some(true)
+            || self.skipping.wake_at().is_some();
         if is_auditing || self.repair.is_busy() || !self.settle_snapshots(now) {
             return;
         }

@@ -29,6 +29,8 @@ pub(super) struct Repair {
     abandoned: u32,
     /// On a leader: the replicas that its last verdict kept.
     successors: Vec<ReplicaId>,
+    /// And the incarnations that it suspended.
+    suspended: Vec<(ReplicaId, Incarnation)>,
 }
 
 /// The download that the apply task is waiting for.
@@ -58,7 +60,11 @@ impl Repair {
         actions: &[(ReplicaId, Action)],
     ) {
         self.successors = judged.keys().copied().collect();
+        self.suspended.clear();
         for (id, action) in actions {
+            if matches!(action, Action::Suspend { .. }) {
+                self.suspended.push((*id, judged[id]));
+            }
             if action.stops_serving() {
                 self.successors.retain(|successor| successor != id);
             }
@@ -122,6 +128,13 @@ impl Driver {
             held_bytes: 0,
             progressed_at: now,
         }));
+    }
+
+    /// Returns whether a peer has reported a complete state to a dispute that is still open here.
+    pub(super) fn is_party_to_dispute(&self, peer: ReplicaId) -> bool {
+        let is_suspended = |own: &Incarnation| self.repair.suspended.contains(&(peer, *own));
+        self.read_audit(|audit| audit.standing.findings.is_suspended) == Some(true)
+            && self.incarnations.get(&peer).is_some_and(is_suspended)
     }
 
     /// Passes the downloaded snapshot to the apply task. `None` if it cannot be read.

@@ -390,6 +390,9 @@ impl Driver {
                 self.shared.meters.snapshots_restored.add(1);
                 self.trace(now, || Event::Installed { slot });
                 self.history.on_installed(meta);
+                if let Some(skips) = self.shared.skips.get() {
+                    skips.rules().on_installed(slot);
+                }
                 self.intake.delivered = self.intake.delivered.max(slot);
                 self.snapshots.trimmed = self.snapshots.trimmed.max(slot);
                 self.end_rounds(slot, now);

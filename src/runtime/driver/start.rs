@@ -117,6 +117,7 @@ impl Driver {
             outvoted: None,
             records: None,
             repair: Repair::default(),
+            skipping: super::skips::Skipping::default(),
             history,
             releases: Releases::default(),
             disk: WriteTracker::default(),

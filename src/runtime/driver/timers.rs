@@ -116,7 +116,7 @@ impl Driver {
             at_latest(at);
         }
 
-        if let Some(at) = self.repair.wake_at() {
+        if let Some(at) = self.repair.wake_at().into_iter().chain(self.skipping.wake_at()).min() {
             at_latest(at);
         }
 

@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use self::copies::{CopyEvent, CopyJob};
 use crate::base::audit::Inspected;
 use crate::base::migration_step::ScheduledStep;
+use crate::base::skips::Next;
 use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::snapshot::frame::Name;
@@ -80,6 +81,8 @@ pub(crate) enum ApplyMsg {
     },
     /// Requests the command of the state's timer.
     Timer,
+    /// Ends the wait after [`AuditEvent::Paused`].
+    Resume(Next),
     /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
     Copy(Box<CopyJob>),
@@ -199,6 +202,10 @@ pub(crate) enum AuditEvent {
     Image(ImageResult),
     /// It waits for a snapshot above a slot, from `source` or else from any peer.
     Repair { above: Slot, source: Option<ReplicaId>, snapshot_tx: RepairSender },
+    /// It waits before a slot that the tables cannot apply yet.
+    Paused,
+    /// It waits again, because this peer has sent no copy.
+    CopyAbandoned(ReplicaId),
 }
 
 /// Takes the snapshot that repairs the state. Dropping it abandons the repair.

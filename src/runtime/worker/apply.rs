@@ -8,7 +8,7 @@
 //!   includes are skipped, and a snapshot is restored at its place in that order.
 //! - An undecodable command or a panic of the state machine, except in a query, stops the node
 //!   before anything else is applied, unless new tables get a peer's copy of a later slot. Audited
-//!   tables catch the panics of their commands themselves.
+//!   tables pause before a command that panics instead.
 //! - A client gets its reply only after the state machine has returned.
 //! - Requests time out even while the state machine is working, as long as it yields.
 
@@ -24,6 +24,7 @@ mod repair;
 mod replies;
 mod rerun;
 mod schedule;
+mod skips;
 mod sync;
 
 use std::collections::VecDeque;
@@ -70,8 +71,9 @@ pub(crate) struct Applier<M: StateMachine> {
     /// Present if the state can be replaced in place.
     pub(crate) mark: Option<Mark>,
     reopen: Option<Arc<dyn Reopen<M>>>,
-    /// The work that waits for an incomplete state. The replica's apply window limits it.
+    /// The work that waits for an incomplete or paused state. The replica's apply window limits it.
     parked: Vec<Work>,
+    is_paused: bool,
     pub(crate) dedup: Dedup,
     /// Used only by the simulator.
     pub(crate) observer: Option<SessionObserver>,
@@ -126,6 +128,7 @@ impl<M: StateMachine> Applier<M> {
             mark: None,
             reopen: None,
             parked: Vec::new(),
+            is_paused: false,
             dedup,
             observer: None,
             codec,
@@ -192,6 +195,7 @@ impl<M: StateMachine> Applier<M> {
 
         // The next incarnation may open the same files. No snapshot depends on the outcome.
         let _ = self.await_sync().await;
+        Box::pin(self.close_skips()).await;
     }
 
     async fn apply_all(&mut self) -> Result<(), StopReason> {
@@ -208,6 +212,8 @@ impl<M: StateMachine> Applier<M> {
                 work @ (Work::Value(..) | Work::Sync) if self.inbox.shared.is_incomplete() => {
                     self.parked.push(work);
                 }
+                work @ Work::Value(..) if self.is_paused => self.parked.push(work),
+                Work::Resume(next) => Box::pin(self.resume(next)).await?,
                 Work::Value(slot, value) => {
                     let outcome = self.apply_value(slot, &value).await;
                     if let Err(reason) = self.unless_damaged(outcome) {
@@ -258,7 +264,14 @@ impl<M: StateMachine> Applier<M> {
         assert_eq!(slot, self.applied.next(), "slots are applied in order");
         match value {
             Value::Noop | Value::Membership(_) => self.skip(slot),
-            Value::Batch(batch) => self.apply_batch(slot, batch).await?,
+            Value::Batch(batch) => {
+                self.apply_batch(slot, batch).await?;
+                if self.is_paused {
+                    self.parked.push(Work::Value(slot, value.clone()));
+                    return Ok(());
+                }
+                self.dedup.finish(batch);
+            }
         }
 
         self.applied = slot;
@@ -346,7 +359,9 @@ impl<M: StateMachine> Applier<M> {
         batch: &paxos_core::value::Batch,
     ) -> Result<(), StopReason> {
         let undecodable = |what| StopReason::Undecodable { slot, what };
-        self.decide(slot, batch)?;
+        if self.dedup.begin(self.applied, batch).map_err(|what| StopReason::Apply { slot, what })? {
+            self.decide(slot, batch)?;
+        }
         if slot <= self.included {
             return Ok(());
         }
@@ -374,8 +389,6 @@ impl<M: StateMachine> Applier<M> {
             self.skip(slot);
         } else {
             self.report_skipped();
-            let meters = &self.inbox.shared.meters;
-            meters.commands_applied.add(count as u64);
             let clock = batch.clock();
             let spans = if is_tracing() { self.command_spans(batch, &groups, count) } else { None };
             let batch = Batch { slot, clock, commands };
@@ -389,6 +402,10 @@ impl<M: StateMachine> Applier<M> {
                 .drive(stack.run(applying))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
+            if self.pause_if_waiting() {
+                return Ok(());
+            }
+            self.inbox.shared.meters.commands_applied.add(count as u64);
             self.note_state_change(slot);
         }
 

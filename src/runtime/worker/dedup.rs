@@ -91,10 +91,22 @@ pub(crate) enum Unsupported {
     Level(Level),
 }
 
+/// The state before the current batch, for the copies and snapshots of a replica that pauses there.
+#[derive(Debug)]
+struct Earlier {
+    /// It follows one batch behind, and keeps no replies.
+    table: SessionTable,
+    /// Whether a batch was decided and is not finished.
+    is_open: bool,
+    /// Present if that batch also changes the level or the catalog.
+    head: Option<Head>,
+}
+
 /// Decides which commands reach the state machine.
 #[derive(Debug)]
 pub(crate) struct Dedup {
     table: SessionTable,
+    earlier: Option<Box<Earlier>>,
     level: Level,
     /// The highest level that this release supports.
     known: Level,
@@ -122,6 +134,7 @@ impl Dedup {
         let reply_limits = Limits::response(nesting_max.saturating_add(1));
         Self {
             table,
+            earlier: None,
             level,
             known,
             catalog: None,
@@ -145,14 +158,64 @@ impl Dedup {
     pub(crate) fn restore(&mut self, session_state: SessionState) -> Result<(), SnapshotError> {
         session_state.restore_catalog(self.catalog.as_deref(), self.known)?;
         self.table = session_state.table;
+        if self.earlier.is_some() {
+            self.keep_earlier_state();
+        }
         self.level = self.level.join(session_state.level);
         self.meters.sessions.set(self.table.len());
         Ok(())
     }
 
+    /// Lets [`Dedup::head`] ignore a batch until it is finished.
+    pub(crate) fn keep_earlier_state(&mut self) {
+        let table = self.table.clone().without_replies();
+        self.earlier = Some(Box::new(Earlier { table, is_open: false, head: None }));
+    }
+
+    /// Returns whether the batch after `applied` has yet to be decided.
+    pub(crate) fn begin(&mut self, applied: Slot, batch: &Batch) -> Result<bool, String> {
+        if self.earlier.as_ref().is_none_or(|earlier| earlier.is_open) {
+            return Ok(self.earlier.is_none());
+        }
+
+        let is_special =
+            |own: &Command| matches!(own.kind, CommandKind::Raise { .. } | catalog::ENTRY);
+        let is_mixed =
+            batch.commands().iter().any(is_special) && !batch.commands().iter().all(is_special);
+        let head = is_mixed.then(|| self.head(applied)).transpose()?;
+        if let Some(earlier) = &mut self.earlier {
+            earlier.is_open = true;
+            earlier.head = head;
+        }
+        Ok(true)
+    }
+
+    /// Notes that the state machine includes the last decided batch.
+    pub(crate) fn finish(&mut self, batch: &Batch) {
+        let Some(Earlier { table, is_open, head }) = self.earlier.as_deref_mut() else { return };
+        *is_open = false;
+        *head = None;
+
+        table.begin(batch.clock());
+        for command in batch.commands() {
+            if let CommandKind::InSession { session, request } = command.kind {
+                let _verdict = table.decide(session, request, command.acknowledged_below);
+            } else if let CommandKind::OpenSession { session, ttl } = command.kind {
+                table.open(session, ttl);
+            } else if let CommandKind::CloseSession { session } = command.kind {
+                table.close(session);
+            }
+        }
+    }
+
     /// Returns the head of an image of the state after `slot`.
     pub(crate) fn head(&self, slot: Slot) -> Result<Head, String> {
-        let head = Head::of(slot, &self.table, self.level);
+        let table = match self.earlier.as_deref() {
+            Some(Earlier { head: Some(head), .. }) => return Ok(head.clone()),
+            Some(Earlier { table, is_open: true, .. }) => table,
+            Some(_) | None => &self.table,
+        };
+        let head = Head::of(slot, table, self.level);
         match self.catalog.as_ref().filter(|_| self.level.library >= catalog::LEVEL) {
             Some(catalog) => Ok(head.with_catalog(&catalog.snapshot()?)),
             None => Ok(head),
@@ -280,5 +343,69 @@ impl Dedup {
             if reply.is_some() { &meters.replies_recalled } else { &meters.replies_not_kept };
         counter.add(1);
         reply.ok_or(ClientError::ReplyNotKept { slot })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::{ClientId, LogClock, RequestNumber, SessionId, SessionTtl};
+    use paxos_core::session::Bounds;
+    use testkit::Rng;
+
+    use super::*;
+
+    fn draw_command(rng: &mut Rng, number: u64) -> Command {
+        let session = SessionId::new(rng.below(5).into());
+        let request = RequestNumber::new(number + rng.below(9));
+        let kind = match rng.below(12) {
+            0 => CommandKind::Raise { level: Level { library: 0, machine: number as u32 } },
+            1 => CommandKind::CloseSession { session },
+            2..5 => {
+                CommandKind::OpenSession { session, ttl: SessionTtl::from_millis(rng.below(20)) }
+            }
+            _ => CommandKind::InSession { session, request },
+        };
+        let acknowledged_below = RequestNumber::new(rng.below(number));
+        Command {
+            kind,
+            acknowledged_below,
+            ..Command::apply(ClientId::new(1), request, Bytes::new())
+        }
+    }
+
+    #[test]
+    fn head_ignores_a_batch_until_it_is_finished() {
+        let bounds = Bounds { sessions_max: 3, runs_max: 2, ..Bounds::default() };
+        let known = Level { library: 0, machine: u32::MAX };
+        let new =
+            || Dedup::new(SessionState::new(SessionTable::new(bounds)), known, 8, Arc::default());
+
+        for seed in 0..20 {
+            let mut rng = Rng::new(seed, 0);
+            let mut model = new();
+            let mut dedup = new();
+            dedup.keep_earlier_state();
+
+            for number in 1..100 {
+                let applied = Slot::new(number);
+                let mut commands: Vec<_> =
+                    (0..rng.below(5)).map(|_| draw_command(&mut rng, number)).collect();
+                commands.push(Command::apply(
+                    ClientId::new(1),
+                    RequestNumber::new(1),
+                    Bytes::new(),
+                ));
+                let batch = Batch::new(LogClock::from_millis(number), commands);
+
+                assert_eq!(dedup.begin(applied, &batch), Ok(true));
+                assert_eq!(dedup.decide(&batch), Ok(()));
+                assert_eq!(dedup.begin(applied, &batch), Ok(false));
+                assert_eq!(dedup.head(applied), model.head(applied), "seed {seed}");
+
+                dedup.finish(&batch);
+                assert_eq!(model.decide(&batch), Ok(()));
+                assert_eq!(dedup.head(applied.next()), model.head(applied.next()), "seed {seed}");
+            }
+        }
     }
 }

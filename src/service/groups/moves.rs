@@ -110,6 +110,15 @@ impl Groups {
                 self.execute(report).await.map_err(|error| error.to_string())
             }
             Some((membership, Step::Change(change))) => {
+                if membership
+                    .changed(change.clone())
+                    .is_ok_and(|next| node.drops_needed_member(&next))
+                {
+                    return Err(
+                        "only the replica that would be removed may have applied a command"
+                            .to_owned(),
+                    );
+                }
                 let changing = reconfigure_from(node, change, Some(membership.epoch()));
                 let changed = timeout(self.hosts.request_timeout(), changing).await;
                 changed.map_err(|_| "timed out")?.map(drop).map_err(|error| error.to_string())

@@ -98,6 +98,11 @@ pub(super) async fn make_change(
     membership: &Membership,
     change: Change,
 ) -> Result<(), OperationError> {
+    if membership.changed(change.clone()).is_ok_and(|next| node.shared().drops_needed_member(&next))
+    {
+        let reason = "only the member that would be removed may have applied a command";
+        return Err(OperationError::Unavailable(reason.to_owned()));
+    }
     forward::check_groups(state, node, &change).await?;
 
     let changed = control::reconfigure_from(&node.shared(), change, Some(membership.epoch())).await;

@@ -67,7 +67,10 @@ impl State {
         let mut phase = self.phase.subscribe();
         let mut refused_since = None;
         while !self.health().is_ready() {
-            let refusal = self.node().and_then(|node| node.shared().audit.get()?.refusal());
+            let refusal = self.node().and_then(|node| {
+                let shared = node.shared();
+                shared.audit.get()?.refusal().or_else(|| shared.skips.get()?.refusal())
+            });
             refused_since = refusal.as_ref().map(|_| refused_since.unwrap_or_else(Instant::now));
             if let Some((problem, since)) = refusal.zip(refused_since)
                 && since.elapsed() >= REFUSAL_GRACE

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use paxos::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction};
+use paxos::tables::{AnyIndex, AnyTable, Index, Migration, Table, TableApp, Tables, Transaction};
 use paxos::{AppNode, Context, TestCluster};
 use serde::{Deserialize, Serialize};
 use testkit::eventually;
@@ -16,6 +16,21 @@ pub(super) const ROOMS: Table<String, String> = Table::new("rooms");
 pub(super) const MOVED: Table<String, String> = Table::new("moved");
 pub(super) const INITIALS: Table<String, String> = Table::new("initials");
 const UNLISTED: Table<String, String> = Table::new("unlisted");
+pub(super) const BY_ASCII_NAME: Index<Ascii, String, String> =
+    Index::new("by_ascii_name", ROOMS, |guest| Ascii(guest.clone()));
+
+/// Only its `Deserialize` checks the text.
+#[derive(Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(try_from = "String")]
+pub(super) struct Ascii(String);
+
+impl TryFrom<String> for Ascii {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        if text.is_ascii() { Ok(Self(text)) } else { Err("not ASCII") }
+    }
+}
 
 /// Its first letter has two bytes.
 pub(super) const EMILE: &str = "\u{c9}mile";
@@ -46,6 +61,7 @@ pub(super) enum Command {
     CheckIn(String, String),
     /// Books the room, and then writes to a table that no release lists.
     Bill(String, String),
+    ListGuests,
 }
 
 /// Each of the two types counts as a build.
@@ -66,6 +82,7 @@ impl<const IS_FIXED: bool> TableApp for Hotel<IS_FIXED> {
                 tx.insert(ROOMS, &room, &guest);
                 tx.insert(INITIALS, &room, &initial::<IS_FIXED>(&guest));
             }
+            Command::ListGuests => tx.index(BY_ASCII_NAME).range(..).for_each(drop),
             Command::Bill(room, guest) => {
                 tx.insert(ROOMS, &room, &guest);
                 tx.insert(UNLISTED, &room, &guest);
@@ -160,4 +177,9 @@ pub(super) async fn warning<const IS_FIXED: bool>(
 
 pub(super) fn has_alarm<const IS_FIXED: bool>(node: &HotelNode<IS_FIXED>) -> bool {
     node.prometheus().contains("divergence_alarm")
+}
+
+/// Returns how many copies of all tables the node has taken since its start.
+pub(super) fn copies<const IS_FIXED: bool>(node: &HotelNode<IS_FIXED>) -> u64 {
+    node.node().unwrap().metrics().snapshots_received
 }

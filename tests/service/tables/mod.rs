@@ -10,6 +10,7 @@ mod map;
 mod migrations;
 mod model;
 mod nearby_panics;
+mod panic_rollouts;
 mod panics;
 mod rare_rows;
 mod recipes;

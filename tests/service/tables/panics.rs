@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::try_join_all;
 use paxos::tables::{Index, Tables};
 use paxos::{ClientError, Rejection, RequestNumber, ServiceError, SessionRequest, Uncertainty};
-use testkit::{PATIENCE, until_within};
+use testkit::PATIENCE;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{assert_mentions, cause, restore, wipe};
 use super::hotel::{
-    AUDIT_TIME, Command, EMILE, FAULTY, FIRST, FIXED, Hotel, HotelNode, ROOMS, Release, book,
-    found, has_alarm, initial, refusal, restart, roll_out, rows,
+    AUDIT_TIME, BY_ASCII_NAME, Command, EMILE, FAULTY, FIRST, FIXED, Hotel, HotelNode, ROOMS,
+    Release, book, copies, found, has_alarm, initial, refusal, restart, roll_out, rows,
 };
 use super::replays::kill;
 use crate::support::simulation::simulate;
 
-type GuestIndex = Index<String, String, String>;
+pub(super) type GuestIndex = Index<String, String, String>;
 
 const BY_NAME: GuestIndex = Index::new("by_guest", ROOMS, String::clone);
 const BY_INITIAL: GuestIndex = Index::new("by_guest", ROOMS, |guest| initial::<FAULTY>(guest));
@@ -25,16 +25,16 @@ const BY_CALL: GuestIndex = Index::new("by_guest", ROOMS, |_| {
     CALLS.fetch_add(1, Ordering::Relaxed).to_string()
 });
 
-const WITHOUT_EMILE: [&str; 1] = ["1=Ada"];
-const WITH_EMILE: [&str; 2] = ["1=Ada", "2=\u{c9}mile"];
+pub(super) const WITHOUT_EMILE: [&str; 1] = ["1=Ada"];
+pub(super) const WITH_EMILE: [&str; 2] = ["1=Ada", "2=\u{c9}mile"];
 
-fn check_in(room: &str, guest: &str) -> Command {
+pub(super) fn check_in(room: &str, guest: &str) -> Command {
     Command::CheckIn(room.into(), guest.into())
 }
 
 /// Returns the place and the message.
 #[track_caller]
-fn expect_panic(outcome: Result<Result<(), ()>, ClientError>) -> String {
+pub(super) fn expect_panic(outcome: Result<Result<(), ()>, ClientError>) -> String {
     let Err(ClientError::Rejected(Rejection::Panicked(text))) = outcome else {
         panic!("{outcome:?}")
     };
@@ -46,7 +46,10 @@ fn assert_names_the_slicing(text: &str) {
     assert!(text.contains("hotel.rs:") && text.contains("char boundary"), "{text}");
 }
 
-async fn assert_rooms<const IS_FIXED: bool>(nodes: &[HotelNode<IS_FIXED>], expected: &[&str]) {
+pub(super) async fn assert_rooms<const IS_FIXED: bool>(
+    nodes: &[HotelNode<IS_FIXED>],
+    expected: &[&str],
+) {
     for node in nodes {
         assert_eq!(rows(node, ROOMS).await, expected);
     }
@@ -126,7 +129,7 @@ fn panic_in_an_index_and_an_unlisted_table_cost_their_commands() {
 }
 
 #[test]
-fn h22_replica_that_panics_alone_is_rebuilt_and_tells_nobody_that_the_command_failed() {
+fn replica_that_panics_alone_is_rebuilt_and_tells_nobody_that_the_command_failed() {
     simulate(async {
         let (cluster, nodes) = found::<FIXED>(3, FIRST).await;
         let lone = restart::<FAULTY>(&cluster, 2, FIRST).await;
@@ -139,14 +142,15 @@ fn h22_replica_that_panics_alone_is_rebuilt_and_tells_nobody_that_the_command_fa
 
         assert_eq!(rows(&lone, ROOMS).await, WITH_EMILE);
         assert_rooms(&nodes[..2], &WITH_EMILE).await;
-        until_within(PATIENCE, "the alarm", || has_alarm(&lone)).await;
+        assert_eq!(copies(&lone), 1);
+        assert_names_the_slicing(&cause(&lone, "command_panicked").unwrap());
         assert!(!nodes[..2].iter().any(has_alarm));
     });
 }
 
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
-fn h23_two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command() {
+fn two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
         let fixed = restart::<FIXED>(&cluster, 2, FIRST).await;
@@ -155,7 +159,7 @@ fn h23_two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command
         assert_eq!(fixed.execute(check_in("2", EMILE)).await, Ok(Ok(())));
         assert_rooms(&nodes[..2], &WITH_EMILE).await;
         assert_eq!(rows(&fixed, ROOMS).await, WITH_EMILE);
-        until_within(PATIENCE, "the alarms", || nodes[..2].iter().all(has_alarm)).await;
+        assert!(nodes[..2].iter().all(|node| copies(node) == 1));
         assert!(!has_alarm(&fixed));
     });
 }
@@ -186,7 +190,7 @@ fn fixed_release_does_not_apply_the_command_after_kills_a_wipe_or_a_restore() {
 
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
-fn h23_replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row() {
+fn replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row() {
     simulate(async {
         for indexes in [&[0][..], &[0, 1, 2]] {
             let (cluster, nodes) = found::<FIXED>(indexes.len(), FIRST).await;
@@ -305,5 +309,23 @@ fn retry_of_a_command_that_panicked_is_unknown_after_a_restart() {
         let outcome = client.execute_in_session(request, check_in("2", EMILE)).await;
         assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::SessionLost)));
         assert_eq!(rows(&node, ROOMS).await, WITHOUT_EMILE);
+    });
+}
+
+#[test]
+fn index_key_that_cannot_be_read_fails_only_the_command_that_writes_or_scans_it() {
+    const INDEXED: Release = Release { indexes: &[&BY_ASCII_NAME], ..FIRST };
+
+    simulate(async {
+        let (cluster, nodes) = found::<FIXED>(1, FIRST).await;
+        book(&nodes[0], "2", EMILE).await;
+        let node = restart::<FIXED>(&cluster, 0, INDEXED).await;
+
+        for command in [Command::ListGuests, check_in("3", EMILE)] {
+            assert_mentions(&expect_panic(node.execute(command).await), "not ASCII");
+        }
+        book(&node, "2", "Emile").await;
+        assert_eq!(node.execute(Command::ListGuests).await, Ok(Ok(())));
+        assert_eq!(rows(&node, ROOMS).await, ["1=Ada", "2=Emile"]);
     });
 }

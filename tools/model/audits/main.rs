@@ -1,17 +1,21 @@
-//! Checks the promises of docs/releases.md on the library's own rules for audits, in every world
-//! within the bounds. `cargo run --release -p audit-model [PART]` runs all parts, or one.
+//! Checks the promises of docs/releases.md on the library's own rules for audits and panics, in
+//! every world within the bounds and in random walks.
+//! `cargo run --release -p audit-model [PART]` runs all parts, or one.
 
 #![allow(clippy::print_stdout, reason = "a tool prints")]
 
 mod node;
 mod operator;
 mod panics;
+mod random;
 mod round;
 #[allow(dead_code, unused_imports, reason = "the library uses the rest")]
 #[path = "../../../src/base/audit/rules/mod.rs"]
 mod rules;
+mod skips;
 mod world;
 
+use core::mem::discriminant;
 use std::collections::HashSet;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -20,6 +24,7 @@ use paxos_core::ids::ReplicaId;
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 use crate::node::{Bug, Release, UNDONE};
+use crate::random::Random;
 use crate::rules::Subject;
 use crate::world::{Counts, Step, World};
 
@@ -42,12 +47,30 @@ const SMALL: Counts = Counts { steps: 4, audits: 2, trims: 1, lost_disks: 1, joi
 const MIXED: Counts =
     Counts { steps: 3, commands: 1, faults: 1, records: 1, restarts: 2, choices: 1, ..SMALL };
 const CRASHES: Counts = Counts { steps: 3, audits: 1, faults: 1, restarts: 2, ..NONE };
+const WALK: Counts = Counts {
+    steps: 30,
+    commands: 30,
+    audits: 30,
+    faults: 30,
+    records: 30,
+    restarts: 30,
+    trims: 30,
+    ..SMALL
+};
+const KEEPS_ANSWERS: &str = "only a choice undoes an answered command";
+
+type Walk = fn(u64) -> Result<(), String>;
+
+/// The random walks, with their numbers of seeds.
+const WALKS: [(&str, Walk, u64); 2] =
+    [("skips-walks", skips::walk, 20_000), ("correct-walks", walk, 2_000)];
 
 /// Returns the worlds that a part begins with.
 type Origins = fn(Counts) -> Vec<World>;
 
 /// The part `mixed` has all kinds of steps. The others go further with fewer kinds.
-const PARTS: [(&str, Origins, Counts); 9] = [
+const PARTS: [(&str, Origins, Counts); 10] = [
+    ("correct", correct, Counts { steps: 2, ..MIXED }),
     ("small", differing, SMALL),
     ("mixed", differing, MIXED),
     ("disks", differing, Counts { steps: 5, audits: 3, choices: 1, ..SMALL }),
@@ -67,6 +90,12 @@ const PARTS: [(&str, Origins, Counts); 9] = [
     ("panics-restarts", panicking, CRASHES),
 ];
 
+fn correct(bounds: Counts) -> Vec<World> {
+    [Subject::Tables, Subject::App]
+        .map(|subject| World::new(subject, Bug::None, RELEASES[0], bounds))
+        .into()
+}
+
 fn differing(bounds: Counts) -> Vec<World> {
     let worlds = |mix| {
         [Subject::Tables, Subject::App]
@@ -83,6 +112,10 @@ fn panicking(bounds: Counts) -> Vec<World> {
     cases.map(|(bug, mix)| World::new(Subject::Tables, bug, mix, bounds)).collect()
 }
 
+fn each_quorum_settles(world: &World) -> bool {
+    operator::quorums(world).all(|running| operator::settles(&mut world.clone(), &running))
+}
+
 struct Audits {
     origins: Vec<World>,
     bounds: Counts,
@@ -94,8 +127,13 @@ impl Audits {
         operator::restores_service(world, &mut self.passed.lock().expect("no check has panicked"))
     }
 
-    /// Returns whether audits repair a group by themselves, if it has lost nothing that it knew.
+    /// Returns whether audits repair a group by themselves: always if the service is correct, and
+    /// otherwise if the group has lost nothing that it knew.
     fn needs_no_operator(&self, world: &World) -> bool {
+        if world.bug == Bug::None {
+            return each_quorum_settles(world);
+        }
+
         let losses =
             |left: Counts| (left.faults, left.restarts, left.trims, left.lost_disks, left.joins);
         losses(world.left) != losses(self.bounds)
@@ -156,13 +194,14 @@ impl Model for Audits {
             Property::<Self>::always("only a choice applies a rejected command", |_, world| {
                 !world.callers.has_revived_command
             }),
+            Property::<Self>::always(KEEPS_ANSWERS, |_, world| !world.has_undone_answer()),
             Property::always("a replica that panics alone is rebuilt", Self::rebuilds_lone_replica),
             Property::<Self>::always(
                 "health leads back to service, and keeps those promises",
                 Self::has_no_dead_end,
             ),
             Property::always(
-                "a group that has lost nothing needs no operator",
+                "a correct service, or a group that has lost nothing, needs no operator",
                 Self::needs_no_operator,
             ),
         ]
@@ -187,20 +226,98 @@ fn check(origins: Vec<World>, bounds: Counts) -> Option<usize> {
     discoveries.is_empty().then(|| checker.unique_state_count())
 }
 
+/// Takes random steps with a correct service, and returns those that break a promise.
+fn walk(seed: u64) -> Result<(), String> {
+    let mut random = Random(seed);
+    let subject = [Subject::Tables, Subject::App][random.below(2)];
+    let mut world = World::new(subject, Bug::None, RELEASES[random.below(RELEASES.len())], WALK);
+    let mut path = Vec::new();
+
+    for _ in 0..WALK.steps {
+        let mut steps = Vec::new();
+        world.list_steps(&mut steps);
+        // Each kind is equally likely, although most steps are audits.
+        let mut listed = HashSet::new();
+        let kinds: Vec<_> =
+            steps.iter().map(discriminant).filter(|kind| listed.insert(*kind)).collect();
+        let kind = kinds[random.below(kinds.len())];
+        steps.retain(|step| discriminant(step) == kind);
+
+        let step = steps.swap_remove(random.below(steps.len()));
+        let Some(next) = world.after(&step) else { continue };
+        world = next;
+        path.push(step);
+        if world.has_broken_promise() || !each_quorum_settles(&world) {
+            return Err(format!("{subject:?} after {path:?}"));
+        }
+    }
+    Ok(())
+}
+
+fn run(is_wanted: impl Fn(&str) -> bool) -> Result<(), String> {
+    for part in skips::PARTS.into_iter().filter(|part| is_wanted(part.name)) {
+        println!("{}: the promises hold in all {} worlds", part.name, part.search()?);
+    }
+    for (name, walk, seeds) in WALKS.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        for seed in 0..seeds {
+            walk(seed).map_err(|steps| format!("{name}, seed {seed}: {steps}"))?;
+        }
+        println!("{name}: the promises hold in {seeds} random walks");
+    }
+    for (name, origins, bounds) in PARTS.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        let worlds = check(origins(bounds), bounds).ok_or(name)?;
+        println!("{name}: the promises hold in all {worlds} worlds within {bounds:?}");
+    }
+    Ok(())
+}
+
 fn main() -> ExitCode {
     let wanted = std::env::args().nth(1);
-    let mut parts = PARTS.to_vec();
-    parts.retain(|(name, ..)| wanted.as_ref().is_none_or(|wanted| wanted == name));
-    if parts.is_empty() {
-        println!("usage: audit-model [{}]", PARTS.map(|(name, ..)| name).join("|"));
+    let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
+    let mut names = PARTS.map(|(name, ..)| name).to_vec();
+    names.extend(skips::PARTS.map(|part| part.name));
+    names.extend(WALKS.map(|(name, ..)| name));
+    if !names.iter().copied().any(is_wanted) {
+        println!("usage: audit-model [{}]", names.join("|"));
         return ExitCode::from(2);
     }
 
-    for (name, origins, bounds) in parts {
-        let Some(worlds) = check(origins(bounds), bounds) else { return ExitCode::FAILURE };
-        println!("{name}: the promises hold in all {worlds} worlds within {bounds:?}");
-    }
-    ExitCode::SUCCESS
+    let Err(failure) = run(is_wanted) else { return ExitCode::SUCCESS };
+    println!("broken: {failure}");
+    ExitCode::FAILURE
+}
+
+#[test]
+fn correct_service_needs_no_operator_in_random_walks() {
+    assert_eq!((0..20).try_for_each(walk), Ok(()));
+}
+
+#[test]
+fn passing_time_brings_routine_checks_and_timeouts() {
+    let [first, second, third] = [1, 2, 3].map(ReplicaId::new);
+    let mut world = World::new(Subject::App, Bug::None, [0; 3], NONE);
+    world.take(&Step::Routine(vec![first, second, third], Some(world::Fault::Stalled(third))));
+    let actions: Vec<_> =
+        world.nodes[&third].markers.iter().map(|(_, marker)| marker.action).collect();
+    assert!(actions[1..].contains(&rules::Action::Check(rules::Depth::Quick)), "{actions:?}");
+
+    let mut world = World::new(Subject::Tables, Bug::None, [0; 3], NONE);
+    world.take(&Step::Restart { id: first, release: 0, is_clean: true });
+    assert!(!world.nodes[&first].serves());
+    world.take(&Step::Routine(vec![first], None));
+    assert!(world.nodes[&first].serves());
+}
+
+#[test]
+fn audits_alone_undo_the_answer_of_a_voter_that_misses_the_check() {
+    let bounds = Counts { steps: 3, audits: 2, records: 1, ..NONE };
+    let mut world = World::new(Subject::Tables, Bug::ReleasePanics, [1, 1, 0], bounds);
+    world.callers.answered = Some([].into());
+
+    let model = Audits { origins: vec![world], bounds, passed: Mutex::default() };
+    let checker = model.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    let steps = checker.assert_any_discovery(KEEPS_ANSWERS).into_actions();
+    assert!(steps.contains(&Step::Audit([1, 2].map(ReplicaId::new).into(), None)), "{steps:?}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use paxos_core::ids::{Incarnation, ReplicaId, Slot};
 use crate::rules::{
     FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Standing, Subject,
 };
+use crate::skips::rules::{Instance, Note, Progress, Skips, Start};
 
 /// Either of two releases.
 pub(crate) type Release = u8;
@@ -18,6 +19,8 @@ pub(crate) const UNDONE: u8 = 2;
 /// What goes wrong in every command but the first.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Bug {
+    /// Nothing: the service is correct.
+    None,
     /// Each release gives it another effect.
     ReleasesDiffer,
     /// It panics in release 1.
@@ -82,6 +85,8 @@ pub(crate) struct Node {
     pub(crate) snapshot: State,
     pub(crate) record: Option<Record>,
     recorded_past: Option<(Slot, Past)>,
+    /// Absent where no command panics, because it would only multiply the worlds.
+    note: Option<Note>,
     /// For the checker only: the last state that the replica has heard a majority confirm, and that
     /// state as of its last record.
     pub(crate) confirmed: Effects,
@@ -89,11 +94,15 @@ pub(crate) struct Node {
 }
 
 impl Bug {
+    pub(crate) fn panics(self) -> bool {
+        matches!(self, Self::ReleasePanics | Self::ReplicaPanics(_))
+    }
+
     fn effect(self, release: Release) -> u8 {
         match self {
             Self::ReleasesDiffer => release,
             Self::ReleasePanics => release * UNDONE,
-            Self::ReplicaPanics(_) => 0,
+            Self::None | Self::ReplicaPanics(_) => 0,
         }
     }
 }
@@ -111,6 +120,7 @@ impl Node {
             snapshot: State::default(),
             record: None,
             recorded_past: None,
+            note: bug.panics().then(|| Note { build: release.into(), ..Note::default() }),
             confirmed: Effects::new(),
             recorded_confirmed: Effects::new(),
         }
@@ -131,8 +141,22 @@ impl Node {
                 self.standing.on_panic(command);
                 self.write_snapshot();
             }
+            if !self.standing.is_diverged() || self.standing.replay_objection().is_none() {
+                self.write_note(commands, self.standing.unconfirmed_panic().is_none());
+            }
         }
         self.state.slot = self.state.slot.max(slot);
+    }
+
+    fn write_note(&mut self, commands: &[Slot], is_decided: bool) {
+        let Some(note) = &mut self.note else { return };
+        let applied = self.state.last_command(commands).number();
+        let last_panic = self.state.last_panic(commands).number();
+
+        let start = Start { note: Some(*note), is_note_current: true, ..Start::default() };
+        let mut skips = Skips::new(Instance { client: 0, build: note.build }, &start);
+        skips.on_progress(Progress { applied, last_panic }, is_decided);
+        *note = skips.note();
     }
 
     pub(crate) fn write_record(&mut self, commands: &[Slot]) {
@@ -175,7 +199,7 @@ impl Node {
     }
 
     /// Starts from the files, and replays as far as the earlier incarnation had applied.
-    pub(crate) fn start(&mut self, commands: &[Slot], release: Release) {
+    pub(crate) fn start(&mut self, commands: &[Slot], release: Release, has_lost_power: bool) {
         let applied = self.state.slot;
         let findings = self.standing.findings.clone();
         self.standing = Standing::new(self.standing.subject(), findings, self.snapshot.slot);
@@ -198,10 +222,19 @@ impl Node {
         }
 
         let recorded = self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot);
-        self.standing.on_panic_found(self.state.last_panic(commands), recorded);
-        // Without panics, this would only multiply the worlds.
-        if self.effect == UNDONE {
-            self.standing.on_log_found(applied, self.record.is_some());
+        if let Some(note) = &mut self.note {
+            let logged = commands.last().copied().unwrap_or_default();
+            let start = Start {
+                note: Some(*note),
+                is_note_current: !has_lost_power,
+                logged,
+                ..Start::default()
+            };
+            *note = Skips::new(Instance { client: 0, build: release.into() }, &start).note();
+
+            let decided = recorded.max(Slot::new(note.decided_panic));
+            self.standing.on_panic_found(self.state.last_panic(commands), decided);
+            self.standing.on_log_found(Slot::new(note.foreign_through), self.record.is_some());
         }
 
         if let Some(record) = expected {
@@ -220,6 +253,7 @@ impl Node {
         self.markers.retain(|(slot, _)| *slot > state.slot);
         self.snapshot.clone_from(&state);
         self.state = state;
+        self.write_note(commands, false);
         self.confirmed.clear();
         self.recorded_confirmed.clear();
     }

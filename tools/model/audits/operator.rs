@@ -13,13 +13,16 @@ const AUDITS_MAX: usize = 2;
 /// A restart with the previous release, and then one choice.
 const REMEDIES_MAX: usize = 2;
 
+/// Returns the quorums with an up-to-date state.
+pub(crate) fn quorums(world: &World) -> impl Iterator<Item = Vec<ReplicaId>> {
+    world.subsets().filter(|ids| world.is_quorum(ids) && ids.iter().any(|id| !world.is_behind(*id)))
+}
+
 /// Returns whether each quorum with an up-to-date state gets back into service, while all other
 /// replicas stay down, and whichever state the operator chooses. `passed` has the hashes of the
 /// quorums that are known to.
 pub(crate) fn restores_service(world: &World, passed: &mut HashSet<u64>) -> bool {
-    let has_state = |ids: &Vec<ReplicaId>| ids.iter().any(|id| !world.is_behind(*id));
-    let mut quorums = world.subsets().filter(|ids| world.is_quorum(ids) && has_state(ids));
-    quorums.all(|running| {
+    quorums(world).all(|running| {
         let hash = world.hash_of(&running);
         passed.contains(&hash)
             || follow_health(&mut world.clone(), &running, REMEDIES_MAX) && passed.insert(hash)
@@ -29,7 +32,7 @@ pub(crate) fn restores_service(world: &World, passed: &mut HashSet<u64>) -> bool
 /// Returns whether audits alone make all of these replicas serve.
 pub(crate) fn settles(world: &mut World, running: &[ReplicaId]) -> bool {
     // A copy with a panic needs one more, to confirm it.
-    let audits = AUDITS_MAX + usize::from(world.bug != Bug::ReleasesDiffer);
+    let audits = AUDITS_MAX + usize::from(world.bug.panics());
     (0..audits).any(|_| {
         world.take(&Step::Audit(running.to_vec(), None));
         running.iter().all(|id| world.nodes[id].serves() && !world.is_behind(*id))

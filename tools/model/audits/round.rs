@@ -19,6 +19,14 @@ const CLIENT: ClientId = ClientId::new(0);
 /// Enough for three checks that time out, and their verdicts.
 const TICKS_MAX: usize = 16;
 const TICK: Duration = Duration::from_secs(1);
+/// No replica's own timer fires during a single audit.
+const LONG_TIMEOUTS: Timeouts = Timeouts {
+    heartbeat: Duration::from_secs(100),
+    election: Duration::from_millis(100),
+    request: Duration::from_secs(100),
+};
+const ROUTINE_TIMEOUTS: Timeouts =
+    Timeouts { heartbeat: TICK, request: Duration::from_secs(10), ..LONG_TIMEOUTS };
 
 /// What one replica knows of the others.
 struct View {
@@ -28,6 +36,9 @@ struct View {
     voters: Vec<ReplicaId>,
     incarnation: Incarnation,
     running_peers: Vec<(ReplicaId, Incarnation)>,
+    committed: Slot,
+    applied: Slot,
+    timeouts: Timeouts,
 }
 
 impl Group for View {
@@ -68,7 +79,7 @@ impl Group for View {
     }
 
     fn committed(&self) -> Slot {
-        Slot::new(1)
+        self.committed
     }
 
     fn committed_by_leader(&self) -> Slot {
@@ -76,7 +87,7 @@ impl Group for View {
     }
 
     fn applied(&self) -> Slot {
-        self.committed()
+        self.applied
     }
 
     fn is_hosted(&self) -> bool {
@@ -92,7 +103,7 @@ impl Group for View {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts { heartbeat: TICK * 100, election: TICK / 10, request: TICK * 100 }
+        self.timeouts
     }
 }
 
@@ -101,6 +112,7 @@ pub(crate) struct Round<'a> {
     running: &'a [ReplicaId],
     leader: ReplicaId,
     fault: Option<Fault>,
+    is_routine: bool,
     audits: BTreeMap<ReplicaId, (Audit, View)>,
     now: Time,
 }
@@ -111,6 +123,7 @@ impl<'a> Round<'a> {
         world: &'a mut World,
         running: &'a [ReplicaId],
         fault: Option<Fault>,
+        is_routine: bool,
     ) -> Option<()> {
         let leader = running.iter().copied().find(|id| !world.is_behind(*id))?;
         let start = |&id: &ReplicaId| {
@@ -125,15 +138,45 @@ impl<'a> Round<'a> {
                 voters: world.voters.clone(),
                 incarnation,
                 running_peers,
+                committed: Slot::new(1),
+                applied: Slot::new(1),
+                timeouts: if is_routine { ROUTINE_TIMEOUTS } else { LONG_TIMEOUTS },
             };
             (id, (Audit::new(world.nodes[&id].standing.clone(), Budget::default(), false), view))
         };
         let audits = running.iter().map(start).collect();
 
-        let mut round = Self { world, running, leader, fault, audits, now: Time::ZERO };
-        round.apply_log(None);
-        round.lead();
+        let mut round = Self { world, running, leader, fault, is_routine, audits, now: Time::ZERO };
+        round.apply_log(false);
+        if is_routine {
+            round.pass_time();
+        } else {
+            round.lead();
+        }
         Some(())
+    }
+
+    /// Runs the timers of all replicas while the log grows, and commits all that the leader proposes.
+    fn pass_time(&mut self) {
+        let mut has_verdict = false;
+        for _ in 0..TICKS_MAX {
+            for (id, (_, view)) in &mut self.audits {
+                view.committed = self.world.end;
+                view.applied = self.world.nodes[id].state.slot;
+            }
+            for &id in self.running {
+                let Some(proposal) = self.drive(id, Audit::tick) else { continue };
+                has_verdict |= proposal.check > Slot::ZERO;
+                if has_verdict && self.fault == Some(Fault::LostVerdict) {
+                    return;
+                }
+                self.commit(proposal);
+            }
+
+            self.world.end = self.world.end.next();
+            self.apply_log(has_verdict);
+            self.now = self.now.after(TICK);
+        }
     }
 
     fn lead(&mut self) {
@@ -161,8 +204,7 @@ impl<'a> Round<'a> {
                 return;
             }
             self.commit(proposal);
-            let is_late = |id: &&ReplicaId| has_verdict && self.fault == Some(Fault::Late(**id));
-            self.apply_log(self.running.iter().find(is_late).copied());
+            self.apply_log(has_verdict);
         }
     }
 
@@ -184,9 +226,8 @@ impl<'a> Round<'a> {
         for output in outputs {
             match output {
                 // The world decides when a round begins.
-                Output::Send(_, _, AuditFrame::Recheck)
-                | Output::ResumeRequests
-                | Output::NotCompared => {}
+                Output::Send(_, _, AuditFrame::Recheck) if !self.is_routine => {}
+                Output::ResumeRequests | Output::NotCompared => {}
                 Output::Send(to, ..)
                     if self.fault == Some(Fault::LostFrames(to)) && id == self.leader => {}
                 Output::Send(to, slot, frame) => {
@@ -209,9 +250,10 @@ impl<'a> Round<'a> {
     }
 
     /// Lets the replicas apply the whole log. Those that need a peer's state come last.
-    fn apply_log(&mut self, late: Option<ReplicaId>) {
+    fn apply_log(&mut self, has_verdict: bool) {
         let mut order = self.running.to_vec();
-        order.retain(|id| Some(*id) != late);
+        order.retain(|id| !has_verdict || self.fault != Some(Fault::Late(*id)));
+        order.retain(|id| self.fault != Some(Fault::Stalled(*id)));
         order.sort_by_key(|id| {
             let mut actions = self.world.nodes[id].markers.iter().map(|(_, marker)| marker.action);
             (

@@ -28,12 +28,16 @@ pub(crate) enum Fault {
     /// The leader sends its notices, and fails before the verdict is chosen.
     LostVerdict,
     FailedCopies,
+    /// This replica applies nothing, so that its checks time out.
+    Stalled(ReplicaId),
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Step {
     Command,
     Audit(Vec<ReplicaId>, Option<Fault>),
+    /// Time passes for these replicas, with the checks and timeouts that their timers cause.
+    Routine(Vec<ReplicaId>, Option<Fault>),
     /// The replica applies the commands that it lacks, and records its state.
     Record(ReplicaId),
     Restart {
@@ -41,6 +45,8 @@ pub(crate) enum Step {
         release: Release,
         is_clean: bool,
     },
+    /// A crash after which the replica cannot tell which slots of its log it has applied.
+    PowerLoss(ReplicaId, Release),
     /// The replicas that are not behind make snapshots, and trim their logs.
     Trim,
     LoseDisk(ReplicaId),
@@ -72,14 +78,14 @@ pub(crate) struct Counts {
 impl Counts {
     /// Returns `None` if no step of this kind is left.
     fn spend(&mut self, step: &Step) -> Option<()> {
-        let has_fault = matches!(step, Step::Audit(_, Some(_)));
+        let has_fault = matches!(step, Step::Audit(_, Some(_)) | Step::Routine(_, Some(_)));
         self.steps = self.steps.checked_sub(1)?;
         self.faults = self.faults.checked_sub(has_fault.into())?;
         let count = match step {
             Step::Command => &mut self.commands,
-            Step::Audit(..) => &mut self.audits,
+            Step::Audit(..) | Step::Routine(..) => &mut self.audits,
             Step::Record(_) => &mut self.records,
-            Step::Restart { .. } => &mut self.restarts,
+            Step::Restart { .. } | Step::PowerLoss(..) => &mut self.restarts,
             Step::Trim => &mut self.trims,
             Step::LoseDisk(_) => &mut self.lost_disks,
             Step::Join { .. } => &mut self.joins,
@@ -198,10 +204,20 @@ impl World {
             let faults = running.iter().flat_map(|id| [Fault::LostFrames(*id), Fault::Late(*id)]);
             let faults =
                 faults.chain([Fault::LostVerdict, Fault::FailedCopies]).map(Some).chain([None]);
+            if self.bug == Bug::None {
+                let stalls = running.iter().map(|id| Some(Fault::Stalled(*id)));
+                steps.extend(
+                    faults.clone().chain(stalls).map(|fault| Step::Routine(running.clone(), fault)),
+                );
+            }
             steps.extend(faults.map(|fault| Step::Audit(running.clone(), fault)));
         }
         for &id in self.nodes.keys() {
             steps.extend([Step::Record(id), Step::KeepState(id)]);
+            // Only a release that panics can tell it from another crash.
+            if self.bug == Bug::ReleasePanics {
+                steps.push(Step::PowerLoss(id, 1));
+            }
         }
         steps.extend(self.voters.iter().copied().map(Step::LoseDisk));
         for (release, flag) in [(0, false), (0, true), (1, false), (1, true)] {
@@ -235,7 +251,8 @@ impl World {
                 self.end = end;
                 self.commands.push(end);
             }
-            Step::Audit(ref running, fault) => self.audit(running, fault, end)?,
+            Step::Audit(ref running, fault) => self.audit(running, fault, false, end)?,
+            Step::Routine(ref running, fault) => self.audit(running, fault, true, end)?,
             Step::Record(id) => {
                 if !self.is_behind(id) && self.nodes[&id].markers.is_empty() {
                     self.advance(id, self.end);
@@ -247,7 +264,10 @@ impl World {
                 if is_clean {
                     node.shut_down(&self.commands);
                 }
-                node.start(&self.commands, release);
+                node.start(&self.commands, release, false);
+            }
+            Step::PowerLoss(id, release) => {
+                self.nodes.get_mut(&id).map(Arc::make_mut)?.start(&self.commands, release, true);
             }
             Step::Trim => {
                 let current = self.nodes.iter_mut().filter(|(_, node)| node.state.slot == self.end);
@@ -281,9 +301,15 @@ impl World {
         Some(())
     }
 
-    fn audit(&mut self, running: &[ReplicaId], fault: Option<Fault>, end: Slot) -> Option<()> {
+    fn audit(
+        &mut self,
+        running: &[ReplicaId],
+        fault: Option<Fault>,
+        is_routine: bool,
+        end: Slot,
+    ) -> Option<()> {
         self.note_forgotten(running);
-        Round::run(self, running, fault)?;
+        Round::run(self, running, fault, is_routine)?;
         let last = self.end;
         for id in running {
             let node = self.node(*id);

@@ -218,6 +218,8 @@ pub(crate) enum AuditFrame {
     ConfirmedWithPast(Past),
     /// The past that the receiver has once this check has repaired it.
     PastOfSource(Option<Past>),
+    /// About no check: an encoded frame of the rules on panics.
+    Skip(Vec<u8>),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -277,6 +279,7 @@ impl AuditFrame {
             | Self::ConfirmedWithPast(_)
             | Self::PastOfSource(_)
             | Self::Turn(_)
+            | Self::Skip(_)
             | Self::Recheck
             | Self::Verified => None,
         }

@@ -208,7 +208,7 @@ impl Standing {
         };
     }
 
-    /// Takes the last slot that the log had at the start, after any [`Standing::on_record_found`].
+    /// Takes the last slot that another build may have applied, after any [`Standing::on_record_found`].
     pub(crate) fn on_log_found(&mut self, last: Slot, has_record: bool) {
         if self.is_upgraded || !has_record {
             self.foreign_through = last;

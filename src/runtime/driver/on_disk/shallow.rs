@@ -51,6 +51,9 @@ impl Driver {
             recorded = audit.and_then(|audit| audit.standing(Standing::pending_record));
         }
         self.replica.commit_applied(recorded.unwrap_or(self.snapshots.self_applied), now);
+        if let Some(skips) = self.shared.skips.get() {
+            skips.rules().recover_through(self.replica.committed());
+        }
     }
 
     /// Fails the requests to a survivor whose replay has ended.
@@ -64,10 +67,15 @@ impl Driver {
             && !will_compare
             && self.intake.reported >= on_disk.maker.next_includes
         {
-            for request in on_disk.maker.next.drain(..) {
-                // The caller may have stopped waiting.
-                let _ = request.send(Err(MakeSnapshotError::Failed(objection.to_owned())));
-            }
+            self.fail_sync_requests(objection);
+        }
+    }
+
+    pub(in crate::runtime::driver) fn fail_sync_requests(&mut self, cause: &str) {
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return };
+        for request in on_disk.maker.next.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = request.send(Err(MakeSnapshotError::Failed(cause.to_owned())));
         }
     }
 

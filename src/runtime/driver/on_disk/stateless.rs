@@ -35,7 +35,7 @@ impl Driver {
             && self.recent_report(peer, now).is_some_and(FitnessReport::is_stateless)
     }
 
-    /// Applies rule N16 to the promotions that end replacements.
+    /// Applies rules N16 and H26 to the promotions that end replacements.
     pub(in crate::runtime::driver) fn hold_promotions(&mut self, now: Time) {
         let membership = self.replica.membership();
         let promotions: Vec<_> = membership
@@ -46,7 +46,11 @@ impl Driver {
 
         let held = promotions
             .into_iter()
-            .filter_map(|(id, next)| self.find_stateless_voter(&next, now).map(|_| id))
+            .filter(|(_, next)| {
+                self.find_stateless_voter(next, now).is_some()
+                    || self.shared.drops_needed_member(next)
+            })
+            .map(|(id, _)| id)
             .collect();
         self.replica.hold_promotions(held);
     }
@@ -68,8 +72,12 @@ impl Driver {
         // The replica itself refuses a change whose connected voters are no quorum.
         let mut connected: Vec<_> = self.replica.peer_prefixes().map(|(peer, _)| peer).collect();
         let mut doubted = Vec::from_iter(self.is_replacing_state().then_some(self.id));
+        // A dispute may end only once its lost voter is replaced.
+        let drops_only_lost =
+            next.contains(self.id) && connected.iter().all(|id| next.contains(*id));
         for &peer in &connected {
             match self.recent_report(peer, now) {
+                Some(_) if drops_only_lost && self.is_party_to_dispute(peer) => {}
                 Some(report) => doubted.extend(report.is_stateless().then_some(peer)),
                 None if self.releases.lacks(peer, STREAMS) => {}
                 None => {

@@ -81,7 +81,7 @@ impl<M: StateMachine> Applier<M> {
             replayable,
             Arc::clone(&audit),
             Arc::clone(shared),
-            dir,
+            dir.clone(),
             cluster,
             replica,
         );
@@ -101,6 +101,7 @@ impl<M: StateMachine> Applier<M> {
             fields_ignored: 0,
         }));
         self.load_record().await;
+        self.enable_skips(dir, options.accept_changed_replay).await;
         Some(recorder)
     }
 
@@ -110,6 +111,9 @@ impl<M: StateMachine> Applier<M> {
             && let Some(StateAccess { inspector, replayable, .. }) = self.machine.state_access()
         {
             replayable.observe(&auditee.audit);
+            if let Some(skips) = self.inbox.shared.skips.get() {
+                replayable.observe_skips(skips);
+            }
             auditee.inspector = inspector;
             auditee.records.recorder.set_state(replayable);
         }
@@ -303,9 +307,9 @@ impl<M: StateMachine> Applier<M> {
     /// Records that the state now comes from a peer's snapshot.
     pub(super) async fn note_restored(&mut self) {
         self.forget_replay();
+        let panic = self.note_copied_tables().await;
         let Some(auditee) = &mut self.auditee else { return };
         auditee.note_ignored_fields(&self.inbox.shared);
-        let panic = auditee.records.recorder.state().last_panic();
         auditee.audit.change(|standing| {
             standing.on_restored(self.applied);
             standing.on_panic_found(panic, Slot::ZERO);

@@ -238,11 +238,7 @@ impl<M: StateMachine> Applier<M> {
         self.write_mark(None).await?;
         self.inbox.shared.set_applied(self.applied);
         self.inbox.shared.set_incomplete(false);
-
-        while let Some(work) = self.parked.pop() {
-            self.inbox.work.push_front(work);
-        }
-        self.inbox.wake = true;
+        self.unpark();
         Ok(())
     }
 

@@ -106,6 +106,8 @@ impl<M: StateMachine> Applier<M> {
             self.note_restored().await;
             if is_incomplete {
                 Box::pin(self.mark_complete()).await?;
+            } else if self.is_paused {
+                self.unpark();
             }
 
             if let Some(observer) = &mut self.observer {

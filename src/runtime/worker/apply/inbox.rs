@@ -16,6 +16,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 
 use crate::base::clock::{Alarm, Clock};
+use crate::base::skips::Next;
 use crate::runtime::mailbox::copies::CopyJob;
 use crate::runtime::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
 use crate::runtime::pipeline::read_pass::PASS_READS_MIN;
@@ -43,6 +44,7 @@ pub(super) enum Work {
     Sync,
     Measure,
     Timer,
+    Resume(Next),
     Record {
         is_idle: bool,
     },
@@ -192,6 +194,7 @@ impl ApplyInbox {
                 }
                 ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
                 ApplyMsg::Timer => self.work.push_back(Work::Timer),
+                ApplyMsg::Resume(next) => self.work.push_back(Work::Resume(next)),
                 ApplyMsg::Sync => self.work.push_back(Work::Sync),
                 ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
                 ApplyMsg::Record { is_idle } => self.work.push_back(Work::Record { is_idle }),

@@ -35,8 +35,8 @@ pub(super) struct Records {
     pub(super) initial: Option<Bytes>,
     /// The record that the replay has yet to reach.
     expected: Bytes,
-    /// Whether an earlier incarnation has left a record.
-    pub(super) is_found: bool,
+    /// The slot of the record that an earlier incarnation has left.
+    pub(super) found: Option<Slot>,
     accepts_change: bool,
     /// Whether the last record paused the replica for more than [`LONG_PAUSE`].
     pauses_long: bool,
@@ -48,7 +48,7 @@ impl Records {
             recorder,
             initial: None,
             expected: Bytes::new(),
-            is_found: false,
+            found: None,
             accepts_change,
             pauses_long: false,
         }
@@ -82,24 +82,13 @@ impl<M: StateMachine> Applier<M> {
             let initial = initial.filter(|image| image.len() <= INITIAL_BYTES_MAX);
             Ok((initial, recorder.load()?))
         };
-        let loaded = on_thread(load).await;
-
-        let stored = loaded.as_ref().ok().and_then(|(_, record)| record.as_ref());
-        let recorded_slot = stored.map_or(Slot::ZERO, |stored| stored.slot);
-        let panic = auditee.records.recorder.state().last_panic();
-        auditee.audit.change(|standing| standing.on_panic_found(panic, recorded_slot));
-
-        let (initial, record) = match loaded {
+        let (initial, record) = match on_thread(load).await {
             Ok(loaded) => loaded,
             Err(error) => return self.report_unchecked(&error),
         };
 
         auditee.records.initial = initial.map(Bytes::from);
-        auditee.records.is_found = record.is_some();
-        if !auditee.records.accepts_change {
-            let last = self.stored_at_start;
-            auditee.audit.change(|standing| standing.on_log_found(last, record.is_some()));
-        }
+        auditee.records.found = record.as_ref().map(|stored| stored.slot);
         if let Some(Stored { slot, record, .. }) = record.filter(|stored| stored.is_replayed) {
             auditee.records.expected = record;
             self.recorded_slot = slot;

@@ -27,6 +27,7 @@ fn is_part_of_copy(work: &Work) -> bool {
         | Work::Sync
         | Work::Measure
         | Work::Timer
+        | Work::Resume(_)
         | Work::Record { .. } => false,
     }
 }
@@ -77,7 +78,7 @@ impl<M: StateMachine> Applier<M> {
             reason,
             StopReason::Apply { slot, .. } | StopReason::Undecodable { slot, .. } if slot > self.applied
         );
-        let is_new = self.auditee.as_ref().is_some_and(|auditee| !auditee.records.is_found);
+        let is_new = self.auditee.as_ref().is_some_and(|auditee| auditee.records.found.is_none());
         if !(is_in_command && is_new && self.inbox.shared.is_unverified()) {
             return Err(reason);
         }
@@ -93,7 +94,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Waits for a snapshot above a slot, unless the driver gives up. A streamed copy is written over
     /// the state meanwhile, and only its head is returned.
-    async fn fetch_snapshot(
+    pub(super) async fn fetch_snapshot(
         &mut self,
         above: Slot,
         source: Option<ReplicaId>,

@@ -62,8 +62,8 @@ fn choice_ends_only_with_both_the_verdict_and_a_confirmation() {
     }
 }
 
-/// **H22** After a command has panicked, tables give no reply, answer or streamed command until a check
-/// confirms their state on more than half of the voters. Neither a restart nor a copy ends that wait.
+/// **H22** After undoing a panic, tables give no reply, answer or streamed command until a check
+/// confirms their state on more than half of the voters.
 #[test]
 fn h22_only_a_confirmation_of_a_later_check_ends_the_wait_after_a_panic() {
     let mut standing = start(Findings::default());

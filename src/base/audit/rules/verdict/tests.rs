@@ -254,8 +254,8 @@ fn lossy_state_cannot_be_chosen_over_a_complete_one() {
 }
 
 /// **H23** Tables that have answered nothing since their panic lose to confirmed tables that have applied the command,
-/// whatever their numbers. A panic in a slot that the log had before the start, under another or an unknown
-/// program, counts as a changed replay.
+/// whatever their numbers. A panic in a slot that another build may have applied before the start
+/// counts as a changed replay.
 #[test]
 fn h23_majority_that_has_panicked_loses_unless_it_may_have_told_the_caller() {
     let kept = |undone: &Report, applied: &Report| {

@@ -1,0 +1,132 @@
+//! The entries that a leader proposes, and whom a skip waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use paxos_core::ids::{ReplicaId, Slot};
+
+use super::{Cause, Earlier, Entry, Instance, Members, Report, Skips};
+
+fn has_left(members: &impl Members, one: Instance) -> bool {
+    members.all().all(|id| id != one.member())
+}
+
+impl Skips {
+    /// Returns the entry that is due. Ask only once the previous one has been read.
+    pub(crate) fn proposal(&mut self, members: &impl Members) -> Option<Entry> {
+        self.skip(members).or_else(|| self.next_list(members).map(Entry::Builds))
+    }
+
+    /// Adds the instances that have asked. Leaves out the silent ones, so that a later panic
+    /// does not wait for them and they can be replaced; they ask again when they return.
+    fn next_list(&mut self, members: &impl Members) -> Option<Vec<Instance>> {
+        let (slot, listed) = self.log.newest();
+        let is_heard = |one: &Instance| members.heard(one.member()) == Some(one.client);
+
+        // A replica that has passed the list by a snapshot needs another.
+        self.requests.retain(|_, (sender, read)| {
+            is_heard(sender) && (!listed.contains(sender) || *read >= slot.number())
+        });
+        if self.requests.is_empty() && listed.contains(&self.own) && listed.iter().all(is_heard) {
+            return None;
+        }
+
+        let asking = core::mem::take(&mut self.requests).into_values().map(|(sender, _)| sender);
+        let others = listed.iter().copied().filter(is_heard).chain(asking);
+        let others = others.filter(|one| !has_left(members, *one));
+        let next: BTreeMap<_, _> =
+            others.chain([self.own]).map(|one| (one.member(), one)).collect();
+        Some(next.into_values().collect())
+    }
+
+    /// Returns the reports of this replica's slot and round, including its own.
+    fn reports(&self) -> BTreeMap<ReplicaId, Report> {
+        let Some((slot, own)) = self.waits_at().zip(self.report()) else { return BTreeMap::new() };
+        let round = own.round;
+
+        let same = self.reports.iter().filter(|(_, (at, one))| *at == slot && one.round == round);
+        // Since an older report, its sender may have copied a member that has left.
+        let same = same.filter(|(_, (_, one))| one.epoch >= self.epoch);
+        let others = same.map(|(id, (_, report))| (*id, report.clone()));
+        others.chain([(self.own.member(), own)]).collect()
+    }
+
+    /// Returns whether a member has panicked in the same slot as this replica.
+    pub(crate) fn has_reported(&self, id: ReplicaId) -> bool {
+        self.reports().contains_key(&id)
+    }
+
+    /// Returns the members, present or former, that are listed for the slot of this replica's panic.
+    pub(crate) fn listed_for_panic(&self) -> Vec<ReplicaId> {
+        let Some((slot, _)) = self.panic() else { return Vec::new() };
+        let reported = self.reports().into_values().filter_map(|report| report.list).flatten();
+        reported.chain(self.log.listed_for(slot)).map(Instance::member).collect()
+    }
+
+    /// Returns the members that may have applied the slot of this replica's panic, or may yet do so.
+    pub(crate) fn awaited(&self, members: &impl Members) -> BTreeSet<ReplicaId> {
+        let Some((slot, _)) = self.panic() else { return BTreeSet::new() };
+        let reports = self.reports();
+        let panics = |build| {
+            reports.values().any(|one| one.cause == Cause::Build && one.sender.build == build)
+        };
+        // A report speaks for the incarnations that were listed before it, and for its own.
+        let denies = |id, listed_at: Slot| {
+            reports
+                .get(&id)
+                .is_some_and(|one| one.earlier == Earlier::No && listed_at.number() <= one.read)
+        };
+        let may_apply = |(listed_at, one): &(Slot, Instance)| {
+            !panics(one.build)
+                && !denies(one.member(), *listed_at)
+                && reports.values().all(|report| report.sender != *one)
+        };
+
+        let list = reports.values().find_map(|report| report.list.as_ref());
+        let before = list.into_iter().flatten().map(|one| (slot, *one));
+        let listed: Vec<_> = before.chain(self.log.listed_after(slot)).filter(may_apply).collect();
+
+        // Any member may have a copy from one that has left.
+        let asks_all = list.is_none() || listed.iter().any(|(_, one)| has_left(members, *one));
+        let is_awaited = |id: &ReplicaId| {
+            listed.iter().any(|(_, one)| one.member() == *id)
+                || asks_all && !denies(*id, slot)
+                || reports.get(id).is_some_and(|report| report.earlier == Earlier::Yes)
+                || self.answers.get(id).is_some_and(|(progress, _)| progress.includes(slot))
+        };
+        members.all().filter(is_awaited).collect()
+    }
+
+    /// Returns whether only a silent member may have applied a command, so that nothing but an
+    /// operator's order may remove it.
+    pub(crate) fn needs(&self, members: &impl Members, id: ReplicaId, applied: Slot) -> bool {
+        let may_be_source = |one: Instance| one.member() == id || has_left(members, one);
+        members.heard(id).is_none()
+            && (self.log.listed_for(applied.next()).any(may_be_source)
+                || self.log.list_before(applied.next()).is_none()
+                || self.panic().is_some())
+    }
+
+    /// Rule H26.
+    fn skip(&self, members: &impl Members) -> Option<Entry> {
+        let attempt = self.attempt.as_ref()?;
+        let panic = attempt.panic.as_ref()?;
+        let slot = attempt.slot;
+        if attempt.round < self.log.round(slot) || self.sources(members, slot).next().is_some() {
+            return None;
+        }
+
+        // Without a majority, a fault of one machine could pass for that of its build.
+        let reports = self.reports();
+        let voters = || members.all().filter(|id| members.votes(*id));
+        let has_majority =
+            voters().filter(|id| reports.contains_key(id)).count() * 2 > voters().count();
+        let is_ordered = reports.values().any(|report| report.is_ordered);
+
+        (has_majority && (is_ordered || self.awaited(members).is_empty())).then(|| Entry::Skip {
+            slot,
+            round: attempt.round,
+            read: self.log.read,
+            positions: panic.positions.clone(),
+        })
+    }
+}

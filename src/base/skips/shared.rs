@@ -1,0 +1,108 @@
+//! Shares the rules between the driver, the apply task and the tables, and keeps their note on disk.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::{ReplicaId, Slot};
+
+use super::file::NoteFile;
+use super::{Cause, Instance, Progress, Skips, Start};
+use crate::base::audit_dir::AuditDir;
+use crate::base::problem::Problem;
+
+#[derive(Debug)]
+pub(crate) struct SharedSkips {
+    rules: Mutex<Skips>,
+    /// `None` if it could not be created. The next start then assumes that all slots were applied.
+    file: Mutex<Option<NoteFile>>,
+    /// The place and the message of the last panic.
+    message: Mutex<String>,
+    /// Whether a panic has stopped the replica for so long that clients should try another.
+    is_overdue: AtomicBool,
+    /// The problem of a panic that only the previous release or an operator can decide.
+    refusal: Mutex<Option<Problem>>,
+    /// On a leader: the silent members that only an operator may remove.
+    needed: Mutex<Vec<ReplicaId>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl SharedSkips {
+    /// Completes `start` with the stored note. Blocks on the disk.
+    pub(crate) fn load(dir: &AuditDir, own: Instance, start: Start) -> Self {
+        let (note, is_current) = NoteFile::read(dir, own.client).unzip();
+        let start = Start { note, is_note_current: is_current == Some(true), ..start };
+        let rules = Skips::new(own, &start);
+
+        // A node must start on a full disk.
+        let file = NoteFile::create(dir, own.client, rules.note())
+            .inspect_err(|error| tracing::warn!(%error, "cannot note the applied slots"));
+        Self {
+            rules: Mutex::new(rules),
+            file: Mutex::new(file.ok()),
+            message: Mutex::default(),
+            is_overdue: AtomicBool::new(false),
+            refusal: Mutex::default(),
+            needed: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn rules(&self) -> MutexGuard<'_, Skips> {
+        lock(&self.rules)
+    }
+
+    pub(crate) fn on_panic(&self, positions: Vec<u32>, cause: Cause, message: String) {
+        *lock(&self.message) = message;
+        self.rules().on_panic(positions, cause);
+    }
+
+    pub(crate) fn message(&self) -> String {
+        lock(&self.message).clone()
+    }
+
+    /// Notes the tables' new slot, before anything is answered from it. Blocks on the disk.
+    pub(crate) fn on_progress(
+        &self,
+        applied: Slot,
+        last_panic: Slot,
+        is_decided: bool,
+    ) -> io::Result<()> {
+        let file = lock(&self.file);
+        let progress = Progress { applied: applied.number(), last_panic: last_panic.number() };
+        let note = {
+            let mut rules = self.rules();
+            rules.on_progress(progress, is_decided);
+            rules.note()
+        };
+        file.as_ref().map_or(Ok(()), |file| file.write(note))
+    }
+
+    /// Call it after the last slot. Blocks on the disk.
+    pub(crate) fn close(&self) {
+        let file = lock(&self.file).take();
+        let note = self.rules().note();
+        if let Some(Err(error)) = file.map(|file| file.close(note)) {
+            tracing::warn!(%error, "cannot note the applied slots");
+        }
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn refusal(&self) -> Option<Problem> {
+        lock(&self.refusal).clone()
+    }
+
+    pub(crate) fn set_overdue(&self, is_overdue: bool, refusal: Option<Problem>) {
+        self.is_overdue.store(is_overdue, Ordering::Release);
+        *lock(&self.refusal) = refusal;
+    }
+
+    pub(crate) fn needed(&self) -> MutexGuard<'_, Vec<ReplicaId>> {
+        lock(&self.needed)
+    }
+}

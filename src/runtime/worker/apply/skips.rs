@@ -1,0 +1,122 @@
+//! Pauses before a slot that tables cannot apply yet, and goes on when the driver says how.
+//!
+//! # Invariants
+//!
+//! - During a pause, reads, syncs and copies are of the state before that slot.
+
+use std::sync::Arc;
+
+use paxos_core::ids::Slot;
+
+use super::Applier;
+use crate::base::audit::AuditDir;
+use crate::base::blocking::spawn_blocking;
+use crate::base::skips::{Instance, Next, Progress, SharedSkips, Start};
+use crate::runtime::mailbox::AuditEvent;
+use crate::types::error::StopReason;
+use crate::types::machine::StateMachine;
+
+impl<M: StateMachine> Applier<M> {
+    /// Lets audited tables take part in the decisions about panics. Call it after the record is loaded.
+    pub(super) async fn enable_skips(&mut self, dir: AuditDir, accepts_change: bool) {
+        let Some(auditee) = self.auditee.as_ref().filter(|_| self.audits_tables()) else { return };
+        let state = auditee.records.recorder.state();
+        let last_panic = state.last_panic();
+        let applied = if self.inbox.shared.is_incomplete() { Slot::ZERO } else { self.included };
+        let start = Start {
+            snapshot: self.applied,
+            logged: self.stored_at_start,
+            recorded: self.recorded_slot,
+            tables: Progress { applied: applied.number(), last_panic: last_panic.number() },
+            accepts_change,
+            ..Start::default()
+        };
+
+        let client = self.client.number();
+        let load = move || {
+            // A build that cannot be identified equals no other.
+            let own = Instance { client, build: state.build().unwrap_or(client) };
+            let skips = Arc::new(SharedSkips::load(&dir, own, start));
+            state.observe_skips(&skips);
+            skips
+        };
+        // The runtime may be shutting down.
+        let Ok(skips) = spawn_blocking(load).await else { return };
+
+        let note = skips.rules().note();
+        let found = auditee.records.found;
+        auditee.audit.change(|standing| {
+            standing.on_panic_found(
+                last_panic,
+                found.unwrap_or_default().max(Slot::new(note.decided_panic)),
+            );
+            if !accepts_change {
+                standing.on_log_found(Slot::new(note.foreign_through), found.is_some());
+            }
+        });
+        self.inbox.shared.skips.get_or_init(|| skips);
+        self.dedup.keep_earlier_state();
+    }
+
+    /// Pauses if the tables have not applied the slot that they were just given, and returns whether.
+    pub(super) fn pause_if_waiting(&mut self) -> bool {
+        let skips = self.inbox.shared.skips.get();
+        self.is_paused = skips.is_some_and(|skips| skips.rules().waits_at().is_some());
+        if self.is_paused {
+            self.notify_driver(AuditEvent::Paused);
+        }
+        self.is_paused
+    }
+
+    pub(super) async fn resume(&mut self, next: Next) -> Result<(), StopReason> {
+        match next {
+            // A copy has ended the pause, or will.
+            _ if !self.is_paused || self.inbox.shared.is_incomplete() => {}
+            Next::Retry => self.unpark(),
+            Next::Copy(source) => {
+                let slot = self.applied.next();
+                tracing::warn!(
+                    "asking {source} for a copy, because a command in {slot} panics only here"
+                );
+                match self.fetch_snapshot(self.applied, Some(source)).await? {
+                    Some((meta, image)) => self.restore(meta, image).await?,
+                    None => self.notify_driver(AuditEvent::CopyAbandoned(source)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the parked work before all other work.
+    pub(super) fn unpark(&mut self) {
+        self.is_paused = false;
+        while let Some(work) = self.parked.pop() {
+            self.inbox.work.push_front(work);
+        }
+        self.inbox.wake = true;
+    }
+
+    /// Notes tables that come from a peer. Returns their last panic, if it needs a confirmation.
+    pub(super) async fn note_copied_tables(&mut self) -> Slot {
+        let Some((skips, auditee)) =
+            self.inbox.shared.skips.get().cloned().zip(self.auditee.as_ref())
+        else {
+            return Slot::ZERO;
+        };
+        let last_panic = auditee.records.recorder.state().last_panic();
+        let applied = self.applied.max(self.included);
+        let is_decided = !skips.rules().undoes_panics;
+
+        // The copy itself is durable, and the next start finds its slot.
+        let noting = spawn_blocking(move || skips.on_progress(applied, last_panic, is_decided));
+        let _noted = self.inbox.drive(noting).await;
+        if is_decided { Slot::ZERO } else { last_panic }
+    }
+
+    pub(super) async fn close_skips(&mut self) {
+        if let Some(skips) = self.inbox.shared.skips.get().cloned() {
+            // The runtime may be shutting down.
+            let _ = spawn_blocking(move || skips.close()).await;
+        }
+    }
+}

@@ -368,7 +368,9 @@ mod tests {
     }
 
     fn assert_passes_on_disk(seed: u64) {
-        let arguments = ClusterArguments { on_disk: true, ..ClusterArguments::default() };
+        // These seeds failed without that step, which would change their runs.
+        let without = vec![Action::FaultyRelease];
+        let arguments = ClusterArguments { on_disk: true, without, ..ClusterArguments::default() };
         let outcome = arguments.simulation().run_seed(seed, &arguments.options());
         assert!(outcome.broken.is_none(), "{outcome}");
     }

@@ -129,4 +129,21 @@ mod tests {
             assert!((3..20).any(completes), "{action} never takes effect");
         }
     }
+
+    #[test]
+    fn command_that_one_node_has_answered_stands_although_the_others_panic() {
+        let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
+        let mut options = Options::default();
+        options.actions = vec![Action::FaultyRelease];
+        options.has_slow_spells = false;
+
+        let arises = |seed| {
+            let outcome = simulation.run_seed(seed, &options);
+            assert!(outcome.broken.is_none(), "{outcome}");
+            outcome.coverage.steps[&Action::FaultyRelease].completed > 0
+                && outcome.journal.iter().any(|line| line.contains("is stuck at a panic"))
+        };
+        // Each has three nodes and one group.
+        assert!([47, 3, 60].into_iter().any(arises), "no node waits for the one that has answered");
+    }
 }

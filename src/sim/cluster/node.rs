@@ -9,6 +9,7 @@ use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::Membership;
 use paxos_storage::sim::SimFs;
 
+use super::app::Build;
 use super::checks::lineage::Attempt;
 use super::world::{Machine, Process, Task};
 use crate::operations::admin::HealthReport;
@@ -42,6 +43,7 @@ pub(crate) struct Config {
     pub(crate) peers: Vec<String>,
     pub(crate) has_new_secret: bool,
     pub(crate) is_upgraded: bool,
+    pub(crate) build: Build,
     pub(crate) is_observer: bool,
     pub(crate) accepts_changed_replay: bool,
 }
@@ -143,6 +145,11 @@ impl Node {
     pub(crate) fn has_left(&self) -> bool {
         let exit = self.exit.borrow();
         self.may_leave.get() && exit.as_ref().is_some_and(|text| text.contains(REMOVED))
+    }
+
+    /// Returns the build of its last start.
+    pub(crate) fn build(&self) -> Build {
+        self.config.borrow().build
     }
 
     pub(crate) fn is_busy(&self) -> bool {

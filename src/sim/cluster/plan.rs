@@ -126,6 +126,8 @@ pub enum Action {
     FailBesideLaggard,
     /// Starts an empty node under the host name of a member that keeps running.
     ReuseName,
+    /// Rolls out a build that panics on some commands of its tables, and then its correction.
+    FaultyRelease,
 }
 
 impl Action {
@@ -196,13 +198,13 @@ impl Action {
     }
 
     pub(crate) fn needs_tables(self) -> bool {
-        matches!(self, Self::InterruptCopy | Self::DamageState)
+        matches!(self, Self::InterruptCopy | Self::DamageState | Self::FaultyRelease)
     }
 
     fn weight(self) -> usize {
         match self {
-            // Only `draw_table_kinds` draws these.
-            Self::InterruptCopy | Self::DamageState => 0,
+            // Only `draw_table_kinds` and `draw_faulty_release` draw these.
+            Self::InterruptCopy | Self::DamageState | Self::FaultyRelease => 0,
             Self::RestoreElsewhere
             | Self::RecoverDamaged
             | Self::BackupBehind
@@ -461,6 +463,24 @@ fn draw_variants(mut rng: Rng, setup: &mut Setup, steps: &mut [Step], options: &
     }
 }
 
+/// Inserts a faulty release into some plans. The other steps keep their numbers and their draws.
+fn draw_faulty_release(mut rng: Rng, hazards: &[Option<Hazard>], steps: &mut Vec<Step>) {
+    if !steps.is_empty() && !rng.chance(400) {
+        return;
+    }
+
+    let lead_millis = if rng.chance(400) { rng.below(10_000) } else { 60_000 };
+    let step = Step {
+        number: steps.len() + 1,
+        action: Action::FaultyRelease,
+        seed: rng.bits(),
+        lead: Duration::from_millis(lead_millis),
+        hazard: *rng.pick(hazards),
+        begins_healthy: rng.chance(700),
+    };
+    steps.insert(rng.below(step.number as u64) as usize, step);
+}
+
 pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let setup = Setup::draw(&mut rng, options.has_state_on_disk);
@@ -499,6 +519,9 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
         setup.layout.size = StateSize::Small;
     } else {
         setup.layout.has_segments = steps.iter().any(|step| step.action == Action::RecoverDamaged);
+    }
+    if has_tables && cfg!(panic = "unwind") && options.actions.contains(&Action::FaultyRelease) {
+        draw_faulty_release(rng.fork(), &hazards, &mut steps);
     }
     steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
     (setup, steps)

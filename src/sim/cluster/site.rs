@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::app::Program;
+use super::app::{Build, Program};
 use super::checks::copies::Copies;
 use super::checks::history::History;
 use super::checks::lineage::Lineage;
@@ -34,6 +34,7 @@ pub(crate) struct Site {
     /// What a node gets at its next start.
     pub(crate) has_new_secret: Cell<bool>,
     pub(crate) is_upgraded: Cell<bool>,
+    pub(crate) build: Cell<Build>,
     pub(crate) backups: RefCell<Vec<Saved>>,
     /// The kinds of steps that have begun.
     pub(crate) begun: RefCell<BTreeSet<Action>>,
@@ -70,6 +71,7 @@ impl Site {
             nodes,
             has_new_secret: Cell::default(),
             is_upgraded: Cell::default(),
+            build: Cell::default(),
             backups: RefCell::default(),
             begun: RefCell::default(),
             history: RefCell::default(),

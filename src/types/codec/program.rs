@@ -13,6 +13,12 @@ use super::cbor::fields;
 /// The start of an executable holds its build id and the sizes of its sections.
 const EXECUTABLE_HEAD_BYTES: u64 = 256 << 10;
 
+/// Names the build of the current simulated process, unless that is the first. The simulator
+/// supplies the function, which has no state.
+#[cfg(feature = "sim")]
+pub(crate) static SIMULATED_BUILD: std::sync::OnceLock<fn() -> Option<&'static str>> =
+    std::sync::OnceLock::new();
+
 /// Identifies the type `T` in this executable, if that can be read.
 pub(crate) fn program<T: 'static>() -> Option<u64> {
     static EXECUTABLE: LazyLock<Option<u64>> = LazyLock::new(|| hash_executable().ok());
@@ -20,6 +26,10 @@ pub(crate) fn program<T: 'static>() -> Option<u64> {
     // A seed must give the same run in every build.
     if !paxos_env::is_simulated() {
         ((*EXECUTABLE)?, TypeId::of::<T>()).hash(&mut digest);
+    }
+    #[cfg(feature = "sim")]
+    if let Some(build) = SIMULATED_BUILD.get().and_then(|current| current()) {
+        build.hash(&mut digest);
     }
 
     type_name::<T>().hash(&mut digest);

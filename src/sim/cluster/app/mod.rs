@@ -2,6 +2,7 @@
 //!
 //! Only this folder is generic. The rest of the simulator sees a [`Program`].
 
+mod build;
 #[cfg(feature = "tables")]
 mod derived;
 mod on_disk;
@@ -20,6 +21,7 @@ use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::build::{Build, triggers_bug};
 use self::on_disk::{OnDisk, STATE_FILE};
 pub(crate) use self::on_disk::{SEGMENT, SEGMENT_FILE};
 #[cfg(feature = "tables")]

@@ -9,8 +9,8 @@ use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 
 use super::tracked::{self, Look, Reply, Sample, Write};
+use super::{Build, PANIC, Replayed, derived, sized, timer_command, triggers_bug};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
-use super::{PANIC, Replayed, derived, sized, timer_command};
 use crate::app::{Context, Query};
 use crate::base::migration_step::MigrationStep;
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
@@ -21,6 +21,7 @@ use crate::sim::digest_of;
 use crate::tables::progress::PROGRESS;
 use crate::tables::steps::Obstacle;
 use crate::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View};
+use crate::types::codec::program::SIMULATED_BUILD;
 use crate::types::error::ClientError;
 
 /// One row, with the history and the number of injected divergences.
@@ -69,7 +70,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
     const CACHE_BYTES: usize = 32 << 10;
 
     fn apply(tx: &mut Transaction, cx: &Context, write: Self::Command) -> Result<Self::Reply, ()> {
-        if write.id == PANIC {
+        if write.id == PANIC || (triggers_bug(&write.id) && Build::current() == Build::Faulty) {
             Self::write_and_panic(tx, digest_of(&cx.slot()));
         }
 
@@ -151,6 +152,8 @@ pub(crate) struct TableProgram<A: TableApp> {
 #[async_trait]
 impl<A: TableApp> Program for TableProgram<A> {
     async fn open(&self, settings: Settings, layout: Layout) -> Result<HostService, ServiceError> {
+        SIMULATED_BUILD.get_or_init(|| || Build::current().prefix());
+
         let mut kinds = Kinds::new();
         if let Some(kind) = layout.created {
             kinds = kinds.tables::<Tracked<A>>(kind.name()).queries::<Tables<Tracked<A>>, Look>();

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{ClusterId, GroupId};
 
-use super::recorder::{Head, STEP, TIMER};
+use super::recorder::{Head, STEP, TIMER, WRITE};
 use crate::sim::Rng;
-use crate::sim::cluster::app::{Command, Program, Replayed, Sample};
+use crate::sim::cluster::app::{Command, Program, Replayed, Sample, triggers_bug};
 use crate::sim::cluster::outcome::{Broken, Check};
 
 /// For each group, the writes that a copy of the data must include.
@@ -37,6 +37,14 @@ impl Timeline {
     fn newest(&self) -> Head {
         self.seen.last().map_or(self.kept, |(_, head)| *head)
     }
+
+    /// Forgets what `head` lacks, if that begins with a command on which the faulty build panics.
+    fn forget_skipped(&mut self, head: Head) {
+        let lacking = self.newest().entries().take_while(|entry| !head.extends(entry.head));
+        if lacking.last().is_some_and(|first| triggers_bug(&first.id)) {
+            self.seen.retain(|(_, seen)| head.extends(*seen));
+        }
+    }
 }
 
 #[derive(Default)]
@@ -47,6 +55,9 @@ pub(crate) struct History {
     observations: Vec<Observation>,
     /// The groups that the operator has asked to delete.
     pub(crate) retired: BTreeSet<GroupId>,
+    /// The clusters from which the operator has removed a member beside the faulty build. That
+    /// overrides rule H26.
+    pub(crate) may_skip_answered: BTreeSet<ClusterId>,
 }
 
 impl History {
@@ -57,7 +68,7 @@ impl History {
         rng: &mut Rng,
     ) -> Option<Command> {
         let bytes = program.draw(rng)?;
-        let id = format!("write-{:05}", self.commands.len());
+        let id = format!("{WRITE}{:05}", self.commands.len());
         self.commands.insert(id.clone(), (group, bytes.clone()));
         Some(Command { id, bytes })
     }
@@ -84,6 +95,9 @@ impl History {
         }
         if !head.extends(timeline.kept) {
             return lacks("a restore or a recovery lost a write", timeline.kept);
+        }
+        if self.may_skip_answered.contains(&cluster) {
+            timeline.forget_skipped(head);
         }
         if let Some((_, earlier)) = timeline.seen.iter().rfind(|(seen_at, _)| *seen_at < sent_at)
             && !head.extends(*earlier)

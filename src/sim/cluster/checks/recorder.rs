@@ -19,6 +19,8 @@ use crate::sim::digest_of;
 )]
 pub(crate) struct Head(u64);
 
+/// Begins the id of each command of the workload.
+pub(crate) const WRITE: &str = "write-";
 /// The id of every timer's command.
 pub(crate) const TIMER: &str = "timer";
 /// Begins the id of a migration's step, which ends with its number of rows.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use paxos_core::ids::{ClusterId, GroupId};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
@@ -19,7 +19,7 @@ use crate::operations::admin::{
 use crate::operations::backup::{self, BackupInfo, Progress};
 use crate::operations::backup_store::BackupOptions;
 use crate::service::{RestoreOrder, Survivors};
-use crate::sim::cluster::app::MAIN;
+use crate::sim::cluster::app::{Build, MAIN, triggers_bug};
 use crate::sim::cluster::checks::copies::{
     Holding, check_recovered_segments, format_of, holdings_of_survivor, surviving,
 };
@@ -96,7 +96,17 @@ impl Site {
         result
     }
 
+    /// Tells the checks of an order to do without a member, and so without what only it has answered.
+    fn note_giving_up(&self, node: &Node, id: ReplicaId) {
+        let is_faulty = |other: &&Node| other.id() != Some(id) && other.build() == Build::Faulty;
+        let cluster = node.cluster().filter(|_| self.wanted().iter().any(is_faulty));
+        self.history.borrow_mut().may_skip_answered.extend(cluster);
+    }
+
     pub(crate) async fn change(&self, node: &Node, change: ChangeRequest) -> bool {
+        if let ChangeRequest::Remove { id } = change {
+            self.note_giving_up(node, id);
+        }
         self.ask(node, Request::Change(change)).await.is_ok()
     }
 
@@ -211,6 +221,13 @@ impl Site {
         node.data.borrow_mut().member_since = None;
     }
 
+    /// A survivor with the faulty build skips a command of its log that only a lost node has applied.
+    fn before_possible_skip(&self, head: Head) -> Head {
+        let may_panic = self.build.get() == Build::Faulty
+            || self.wanted().iter().any(|node| node.build() == Build::Faulty);
+        head.prefix_while(|entry| !(may_panic && triggers_bug(&entry.id)))
+    }
+
     /// Recovers the directory of `node`, with copies of those of `others`.
     pub(crate) async fn recover(&self, node: &Node, others: &[&Node]) -> Result<(), String> {
         let disk = node.machine.disk();
@@ -246,7 +263,10 @@ impl Site {
             old.filter(|_| has_run.get() && node.data.borrow().generation == generation)
             && let Some(new) = formats.find(|new| new.cluster != old.cluster)
         {
-            let kept = surviving(&self.history.borrow().heads(old.cluster), &holdings);
+            let mut kept = surviving(&self.history.borrow().heads(old.cluster), &holdings);
+            for head in kept.values_mut() {
+                *head = self.before_possible_skip(*head);
+            }
             self.derive(node, new.cluster, old.cluster, Origin::Recovered, kept);
             let order = Order {
                 new: new.cluster,
@@ -318,7 +338,7 @@ impl Site {
             for report in self.lost_groups(node, request).await {
                 self.note(format_args!("  {report:?}"));
                 let kept = acknowledged.prefix_while(|entry| entry.cx.slot() <= report.committed);
-                self.history.borrow_mut().fork(cluster, group, kept);
+                self.history.borrow_mut().fork(cluster, group, self.before_possible_skip(kept));
                 reports.push(report);
             }
         }

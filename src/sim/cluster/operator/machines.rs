@@ -103,7 +103,9 @@ impl Site {
         let unusual =
             if config == self.config() { String::new() } else { format!(" with {config:?}") };
         self.note(format_args!("  start {node}{unusual}"));
-        let process = node.machine.start(if config.is_upgraded { NEW_RELEASE } else { "node" });
+        let release = if config.is_upgraded { NEW_RELEASE } else { "node" };
+        let process =
+            node.machine.start([config.build.prefix().unwrap_or_default(), release].concat());
 
         let stored = format_of(&node.machine.disk(), LOG).map(|format| format.cluster);
         let attempt = Attempt {

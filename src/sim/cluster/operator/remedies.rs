@@ -6,10 +6,10 @@
 use paxos_core::ids::{ClusterId, ReplicaId};
 
 use self::Remedy::{
-    AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, Decommission, JoinChosen, KeepState,
-    ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
-    RepeatRecovery, RepeatRestore, ReplaceIfNoneCurrent, Restart, RestartFounders, StartOver,
-    Supersede, Upgrade,
+    AbandonOthers, AcceptReplay, ClearAlarm, CorrectBuild, CorrectSettings, Decommission,
+    GiveUpLost, JoinChosen, KeepState, ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin,
+    RejoinIfOthersServe, RemoveMissing, RepeatRecovery, RepeatRestore, ReplaceIfNoneCurrent,
+    Restart, RestartFounders, SkipCommand, StartOver, Supersede, Upgrade,
 };
 use crate::sim::cluster::node::REMOVED;
 use crate::sim::cluster::plan::Action;
@@ -24,6 +24,12 @@ pub(super) enum Remedy {
     /// Restart the empty nodes that remember a member which is gone.
     RestartFounders,
     Upgrade,
+    /// Restart the nodes that lack the correction of a faulty build.
+    CorrectBuild,
+    /// If the member that a panic waits for is lost, remove it, or else run `keep-state`.
+    GiveUpLost,
+    /// Run `keep-state` for a command on which the correction panics too.
+    SkipCommand,
     /// Move the directory away, and start the node.
     Rejoin,
     RejoinIfOthersServe,
@@ -94,7 +100,12 @@ pub(super) fn may_last(name: &str) -> bool {
 pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
     Some(match name {
         "restoring" if text.contains("paxosctl restore") => &[(StartOver, 10)],
+        "stuck_at_panic" if awaited_member(text).is_some() => &[(GiveUpLost, 5)],
+        "stuck_at_panic" if text.contains("a corrected one") => {
+            &[(CorrectBuild, 2), (SkipCommand, 8)]
+        }
         "restoring"
+        | "stuck_at_panic"
         | "catching_up"
         | "copy_needs_quorum"
         | "behind"
@@ -223,4 +234,10 @@ pub(crate) fn supersede_command(text: &str) -> Option<Vec<ClusterId>> {
 pub(super) fn host_to_decommission(text: &str) -> Option<ReplicaId> {
     let (_, rest) = text.split_once("`paxosctl decommission --replica ")?;
     rest.split_once(' ')?.0.parse().ok().map(ReplicaId::new)
+}
+
+/// Returns the silent member that a panic waits for.
+pub(super) fn awaited_member(text: &str) -> Option<ReplicaId> {
+    let (_, rest) = text.split_once("`paxosctl remove --replica ")?;
+    rest.split_once('`')?.0.parse().ok().map(ReplicaId::new)
 }

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use paxos_core::ids::{ClusterId, GroupId};
 
 use super::commands::{Saved, members};
-use super::remedies::{Remedy, host_to_decommission, supersede_command};
+use super::remedies::{Remedy, awaited_member, host_to_decommission, supersede_command};
 use crate::operations::admin::{ChangeRequest, DecommissionStep, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, DIR, Node, Role};
+use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
 /// How long `recover-groups` must refuse before the operator runs `recover`, as the refusal advises.
@@ -80,6 +81,12 @@ impl<'a> Repairs<'a> {
             Remedy::Upgrade => {
                 site.is_upgraded.set(true);
                 self.restart(|node| !node.config.borrow().is_upgraded).await
+            }
+            Remedy::CorrectBuild => self.restart(|node| node.build() != site.build.get()).await,
+            Remedy::GiveUpLost => self.give_up_lost(node, text).await,
+            Remedy::SkipCommand => {
+                (site.has_begun(Action::FaultyRelease) || self.has_cause_for(remedy))
+                    && self.ask_each_group(node, Request::KeepState).await
             }
             Remedy::Rejoin => self.rejoin(|other| other == node),
             Remedy::RejoinIfOthersServe => {
@@ -226,6 +233,15 @@ impl<'a> Repairs<'a> {
             }
         }
         false
+    }
+
+    async fn give_up_lost(&self, node: &Node, text: &str) -> bool {
+        let members = running_members(self.site, node);
+        let is_lost = |id: &_| members.iter().all(|member| member.id() != Some(*id));
+        let Some(id) = awaited_member(text).filter(is_lost) else { return false };
+
+        self.site.change(node, ChangeRequest::Remove { id }).await
+            || self.ask_each_group(node, Request::KeepState).await
     }
 
     async fn decommission(&mut self, text: &str) -> bool {

@@ -29,6 +29,7 @@ impl Site {
             peers: self.listed().into_iter().map(Node::address).collect(),
             has_new_secret: self.has_new_secret.get(),
             is_upgraded: self.is_upgraded.get(),
+            build: self.build.get(),
             ..Config::default()
         }
     }

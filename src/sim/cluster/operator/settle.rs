@@ -61,6 +61,7 @@ async fn follow_remedies(site: &Site, calm_since: Duration, rng: &mut Rng) -> Re
 
     loop {
         let mut complaints = read_complaints(site, calm_since)?;
+        complaints.extend(unfinished_correction(site, complaints.is_empty()));
         if complaints.is_empty() {
             let Err(complaint) = try_requests(site, rng).await else {
                 site.note("the cluster serves");
@@ -114,6 +115,15 @@ async fn follow_remedies(site: &Site, calm_since: Duration, rng: &mut Rng) -> Re
         }
         sleep(POLL * 2).await;
     }
+}
+
+/// A faulty build needs a copy for each command that only the correction applies, so the cluster may
+/// not become healthy before the rollout ends. The remedies of `stuck_at_panic` get their turn first.
+fn unfinished_correction(site: &Site, is_healthy: bool) -> Option<Complaint<'_>> {
+    let node = site.wanted().into_iter().find(|node| node.build() != site.build.get())?;
+    let remedies: Remedies =
+        if is_healthy { &[(Remedy::CorrectBuild, 0)] } else { &[(Remedy::CorrectBuild, 10)] };
+    Some(Complaint { node, name: "lacks the correction".to_owned(), text: String::new(), remedies })
 }
 
 /// Reads every node's health or last error, and starts those that have not been tried since the faults.

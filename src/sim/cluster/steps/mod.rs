@@ -3,6 +3,7 @@
 mod circumstances;
 mod disasters;
 mod faults;
+mod faulty_release;
 mod hazards;
 mod mistakes;
 mod routine;
@@ -134,6 +135,7 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::BackupBehind => circumstances::back_up_behind(site, rng).boxed_local(),
         Action::FailBesideLaggard => circumstances::fail_beside_laggard(site, rng).boxed_local(),
         Action::ReuseName => circumstances::reuse_name(site, rng).boxed_local(),
+        Action::FaultyRelease => faulty_release::roll_out(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),
     }
 }

@@ -14,7 +14,12 @@ use crate::sim::cluster::plan::GROUPS_MAX;
 use crate::sim::cluster::site::Site;
 
 /// Stops, changes and starts each node. The operator usually waits for one before it takes the next.
-async fn roll(site: &Site, nodes: Vec<&Node>, rng: &mut Rng, change: fn(&Site, &Node)) -> bool {
+pub(super) async fn roll(
+    site: &Site,
+    nodes: Vec<&Node>,
+    rng: &mut Rng,
+    change: fn(&Site, &Node),
+) -> bool {
     let is_patient = rng.chance(800);
     for node in &nodes {
         if rng.chance(600) {

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::SystemTime;
 
+use paxos_env::thread::Work;
 use paxos_storage::sim::SimFs;
 
 use super::links::MachineId;
-use super::{Process, World, lock};
+use super::{Process, World, lock, millis};
 
 /// The true time at which every world begins, 2030-01-01, in milliseconds since 1970.
 const BEGINNING: u64 = 1_893_456_000_000;
@@ -27,6 +28,8 @@ struct State {
     clock_error: AtomicI64,
     /// The milliseconds that a slow disk adds to each write of the log.
     write_delay: AtomicU64,
+    /// The milliseconds that a busy machine adds to each job of the blocking pool.
+    job_delay: AtomicU64,
     power_cuts: AtomicU64,
     is_power_cut_planned: AtomicBool,
 }
@@ -51,6 +54,7 @@ impl Machine {
             disk: SimFs::for_machine(id as u64 + 1),
             clock_error: AtomicI64::new(0),
             write_delay: AtomicU64::new(0),
+            job_delay: AtomicU64::new(0),
             power_cuts: AtomicU64::new(0),
             is_power_cut_planned: AtomicBool::new(false),
         }))
@@ -99,8 +103,18 @@ impl Machine {
         interface.bytes_per_milli = speeds.megabits_per_second.map(|megabits| megabits * 125);
     }
 
-    pub(super) fn write_delay(&self) -> Duration {
-        Duration::from_millis(self.0.write_delay.load(Relaxed))
+    /// Slows the blocking pool, on which tables apply their commands. Votes are as fast as before.
+    pub(crate) fn set_job_delay(&self, delay: Duration) {
+        self.0.job_delay.store(millis(delay), Relaxed);
+    }
+
+    /// Returns how much longer than usual `work` takes.
+    pub(super) fn delay_of(&self, work: Work) -> Duration {
+        Duration::from_millis(match work {
+            Work::Journal => self.0.write_delay.load(Relaxed),
+            Work::Blocking => self.0.job_delay.load(Relaxed),
+            Work::Snapshot => 0,
+        })
     }
 
     pub(crate) fn disk(&self) -> SimFs {

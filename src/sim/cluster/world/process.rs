@@ -309,8 +309,7 @@ impl paxos_env::sim::Process for State {
         let usual = if work == Work::Journal { 3 } else { 5 };
         // Now and then, work is slow enough for whole exchanges of messages to overtake it.
         let longest = if rng.chance(20) { 10 * usual } else { usual };
-        let added = if work == Work::Journal { self.machine.write_delay() } else { Duration::ZERO };
-        Duration::from_millis(rng.between(1, longest)) + added
+        Duration::from_millis(rng.between(1, longest)) + self.machine.delay_of(work)
     }
 
     fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {

@@ -1,0 +1,40 @@
+//! The builds of a release on tables: the first, one that panics on some commands, and its correction.
+
+use crate::sim::cluster::checks::recorder::WRITE;
+use crate::sim::digest_of;
+
+/// The faulty build panics on one of this many commands of the workload.
+const COMMANDS_PER_BUG: u64 = 8;
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Build {
+    #[default]
+    First,
+    Faulty,
+    Corrected,
+}
+
+impl Build {
+    /// Returns what the names of its processes begin with.
+    pub(crate) fn prefix(self) -> Option<&'static str> {
+        match self {
+            Self::First => None,
+            Self::Faulty => Some("faulty-"),
+            Self::Corrected => Some("corrected-"),
+        }
+    }
+
+    /// Returns the build of the process that this thread is running.
+    #[cfg(feature = "tables")]
+    pub(super) fn current() -> Self {
+        let process = crate::sim::cluster::world::Process::current();
+        let name = process.map(|process| process.to_string()).unwrap_or_default();
+        let is_named = |build: &Self| build.prefix().is_some_and(|prefix| name.contains(prefix));
+        [Self::Faulty, Self::Corrected].into_iter().find(is_named).unwrap_or_default()
+    }
+}
+
+/// Returns whether the faulty build panics on the command with this id. The others apply it.
+pub(crate) fn triggers_bug(id: &str) -> bool {
+    id.starts_with(WRITE) && digest_of(&id).is_multiple_of(COMMANDS_PER_BUG)
+}

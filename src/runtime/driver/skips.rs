@@ -29,7 +29,7 @@ pub(super) struct Skipping {
     is_paused: bool,
     /// The slot of the panic before which the replica waits, and since when.
     stuck: Option<(Slot, Time)>,
-    /// The silent members that health has named for that panic. Only an operator removes those.
+    /// The silent members that health has named for a panic. Only an operator removes those.
     named: BTreeSet<ReplicaId>,
     /// The listed members that have left otherwise. A skip waits as if they were still members.
     departed: BTreeSet<ReplicaId>,
@@ -268,7 +268,8 @@ impl Driver {
             self.shared.problems.clear(PROBLEM);
             // Commands have been held.
             self.shared.wake();
-            self.skipping.named.clear();
+            // A removal also holds for the panics in later slots.
+            self.skipping.named.retain(|id| !self.replica.membership().contains(*id));
         }
 
         let has_departed = |id: &ReplicaId| {
@@ -303,11 +304,19 @@ impl Driver {
             (Some(id), ..) if cause == Cause::Index => format!(
                 "{id} has applied it, but this build cannot index all rows; start this node with a corrected release"
             ),
-            (Some(id), ..) => format!("wait for the copy from {id}, which has applied it"),
+            (Some(id), ..) => format!(
+                "wait for the copy from {id}, which has applied it, and roll out the correction"
+            ),
             (None, Some(id), _) if self.skipping.departed.contains(id) => format!(
                 "{id} has left, and may have answered it with another build; replace a node's release with \
                  a corrected one, or give up that answer with {keep_state}"
             ),
+            // That peer is stuck earlier, and this replica's replay sends it no copy.
+            (None, Some(id), _)
+                if self.heard(*id).is_some() && self.shared.replay_objection().is_some() =>
+            {
+                "start this node with its previous release, or with a corrected one".to_owned()
+            }
             (None, Some(id), _) => format!(
                 "start {id}, which may have answered it with another build; if it is lost, give up that \
                  answer with `paxosctl remove --replica {}`, or in a cluster with created groups, with {keep_state}",

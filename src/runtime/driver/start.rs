@@ -66,9 +66,8 @@ pub(crate) struct DriverParts {
 impl Driver {
     /// Builds the driver and starts its transport.
     pub(crate) fn new(parts: DriverParts, now: Time) -> Self {
-        let DriverParts { format, replica, history, snapshot_slot, config, options, clock, .. } =
-            parts;
-        let DriverParts { shared, mut transport, journal, mut snapshots, .. } = parts;
+        let DriverParts { format, replica, history, snapshot_slot, config, options, .. } = parts;
+        let DriverParts { clock, shared, mut transport, journal, mut snapshots, .. } = parts;
         let DriverParts { requests, worker_events, apply_tx, .. } = parts;
         let incarnation = replica.incarnation();
         let election_timeout = config.election_timeout;

@@ -153,7 +153,7 @@ pub enum Rejection {
     /// This node's state differs from the cluster's, and has not been rebuilt yet, or it is being
     /// replaced by a peer's copy.
     #[error(
-        "this node's state differs from the cluster's, or is being repaired; use another node, or retry later"
+        "this node's state differs from the cluster's, or is being repaired, or waits at a panic; use another node, or retry later"
     )]
     Diverged,
     /// The group was never created.

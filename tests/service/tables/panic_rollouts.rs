@@ -244,6 +244,7 @@ fn panic_does_not_wait_for_a_joiner_of_another_build() {
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn nodes_that_are_killed_amid_panics_serve_as_another_build() {
     simulate(async {
+        let mut has_replayed_a_panic = false;
         for millis in [3, 8, 21, 34] {
             let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
             // Both builds panic at it.
@@ -259,7 +260,10 @@ fn nodes_that_are_killed_amid_panics_serve_as_another_build() {
 
             let nodes = cluster.start_tables::<Hotel<FIXED>>().await.unwrap();
             assert_rooms(&nodes, &WITHOUT_EMILE).await;
+            has_replayed_a_panic |=
+                nodes.iter().all(|node| cause(node, "command_panicked").is_some());
         }
+        assert!(has_replayed_a_panic);
     });
 }
 

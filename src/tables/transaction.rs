@@ -251,9 +251,8 @@ impl Transaction {
             .filter(|_| !has_failed)
             .map(|flag| core::mem::take(flag.get_mut()));
         match (refusal, outcome) {
-            (None, Ok(_)) if is_skipped => {
-                Err(self.record_panic(&"in the build of another member"))
-            }
+            (None, Ok(_)) if is_skipped => Err(self
+                .record_panic(&"only another build panics, but the log has skipped the command")),
             (None, Ok(outcome)) => Ok(outcome),
             (Some(reason), _) if is_panic == Some(true) => Err(self.record_panic(&reason)),
             // A corrected codec or migration would accept the row.

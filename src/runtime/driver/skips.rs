@@ -206,6 +206,12 @@ impl Driver {
 
         let stamp = self.stamp();
         let Ok(proposed) = self.replica.propose(entry.encode(), stamp.clock, now) else { return };
+        if let Entry::Skip { slot, .. } = entry {
+            tracing::warn!(
+                replica = self.id.number(),
+                "proposed to skip the commands that panic in {slot}"
+            );
+        }
         self.on_stamp_proposed(stamp);
         self.trace(now, || Event::Proposed { slot: proposed.slot, ballot: proposed.ballot });
         self.skipping.proposed = Some((proposed.ballot, proposed.slot));
@@ -318,8 +324,9 @@ impl Driver {
                 "start this node with its previous release, or with a corrected one".to_owned()
             }
             (None, Some(id), _) => format!(
-                "start {id}, which may have answered it with another build; if it is lost, give up that \
-                 answer with `paxosctl remove --replica {}`, or in a cluster with created groups, with {keep_state}",
+                "start {id}, which may have answered it with another build, or upgrade this node to a release \
+                 that does not panic; to give up that answer instead, run {keep_state}, or in a cluster \
+                 without created groups, `paxosctl remove --replica {}`",
                 id.number()
             ),
             (None, None, Some(id)) => format!(

@@ -377,8 +377,14 @@ mod tests {
     fn head_ignores_a_batch_until_it_is_finished() {
         let bounds = Bounds { sessions_max: 3, runs_max: 2, ..Bounds::default() };
         let known = Level { library: 0, machine: u32::MAX };
-        let new =
-            || Dedup::new(SessionState::new(SessionTable::new(bounds)), known, 8, Arc::default());
+        let new = || {
+            Dedup::new(
+                SessionState::new(SessionTable::new(bounds)),
+                known,
+                8,
+                Arc::new(Meters::new()),
+            )
+        };
 
         for seed in 0..20 {
             let mut rng = Rng::new(seed, 0);

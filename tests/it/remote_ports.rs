@@ -106,6 +106,7 @@ async fn commands_over_quic_are_applied_once_while_their_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn commands_over_tcp_are_applied_once_while_their_nodes_are_killed() {
     commands_are_applied_once(Carrier::Tcp).await;
 }

@@ -218,6 +218,7 @@ fn a_machine_that_answers_queries_from_an_old_state_is_caught() {
 
 /// A failure includes its last events, and rerunning the seed reproduces them.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn a_failure_is_replayed_to_the_last_event() {
     let simulation = simulation(Fault::Remembers);
     let failure = simulation.seeds(0..50).run().expect_err("the simulation must fail");

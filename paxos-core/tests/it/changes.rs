@@ -62,7 +62,8 @@ fn run_seed(seed: u64) -> Met {
 
 #[test]
 fn r47_random_membership_changes_lose_nothing() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(10, 60)));
+    let first = from_env("FIRST_SEED", 0);
+    let seeds = from_env("SEEDS", few_or_all(10, 60));
     let mut met = Met::default();
     for seed in first..first + seeds {
         let run = std::panic::catch_unwind(|| run_seed(seed));
@@ -142,7 +143,8 @@ fn grow_and_shrink(seed: u64) {
 
 #[test]
 fn r46_cluster_grows_and_shrinks_despite_crashes() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(4, 20)));
+    let first = from_env("FIRST_SEED", 0);
+    let seeds = from_env("SEEDS", few_or_all(4, 20));
     for seed in first..first + seeds {
         let run = std::panic::catch_unwind(|| grow_and_shrink(seed));
         run.unwrap_or_else(|_| panic!("seed {seed} (FIRST_SEED={seed} SEEDS=1)"));

@@ -27,6 +27,7 @@ fn every_preset_serves_within_four_election_timeouts_and_keeps_its_leader_for_a_
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn no_election_or_downtime_if_leader_keeps_a_quorum() {
     let quiet = [Preset::Chained, Preset::ToFollower, Preset::FromFollower, Preset::FollowerDeaf];
     for case in quiet.into_iter().flat_map(Case::of).take(few_or_all(1, usize::MAX)) {

@@ -14,7 +14,8 @@ fn from_env(name: &str, usual: u64) -> u64 {
 
 #[test]
 fn random_seeds_keep_all_invariants_and_cover_every_fault() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(4, 500)));
+    let first = from_env("FIRST_SEED", 0);
+    let seeds = from_env("SEEDS", few_or_all(4, 500));
     let mut totals = Totals::default();
     for seed in first..first + seeds {
         let outcome = run_seed(seed, &Limits::default());
@@ -35,7 +36,8 @@ fn random_seeds_keep_all_invariants_and_cover_every_fault() {
 /// Uses smaller clusters to get more membership changes. Only about one seed in four has any.
 #[test]
 fn r47_membership_changes_keep_invariants_under_faults() {
-    let (first, seeds) = (from_env("FIRST_SEED", 0), from_env("SEEDS", few_or_all(2, 200)));
+    let first = from_env("FIRST_SEED", 0);
+    let seeds = from_env("SEEDS", few_or_all(2, 200));
     let mut totals = Totals::default();
     for profile in [Profile::Uniform, Profile::Swarm] {
         let limits = Limits { profile, replicas_max: 5, ..Limits::default() };

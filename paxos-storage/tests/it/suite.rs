@@ -129,6 +129,7 @@ impl Testbed for Shared {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn shared_log_group_passes_the_conformance_suite() {
     let passed = check_rules(Shared::default);
     assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
@@ -159,6 +160,7 @@ impl Testbed for Memory {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn memory_storage_passes_the_conformance_suite_except_disk_space() {
     let passed = check_rules(Memory::default);
     assert_eq!(passed.unchecked, [Rule::Space]);

@@ -150,6 +150,7 @@ async fn clear_alarm<A: App>(node: &AppNode<A>) -> Answer {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn counter_that_starts_at_three_slots_ends_with_one_count() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -263,6 +264,7 @@ fn h12_replica_without_a_source_of_its_release_answers_nothing() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn majority_that_dropped_a_field_loses_even_after_a_restart() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -309,6 +311,7 @@ fn remaining_replicas_choose_again_when_the_source_of_a_repair_goes_down() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn minority_with_an_explicit_digest_stops() {
     simulate(async {
         let mut cluster = TestCluster::new(3).unwrap();

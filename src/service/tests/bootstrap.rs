@@ -60,6 +60,7 @@ fn each_wiped_node_replaces_itself_from_a_snapshot() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn two_more_nodes_join_at_once_whichever_list_they_have() {
     simulate(async {
         let site = Site::new().await;
@@ -121,6 +122,7 @@ fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn wiped_seed_does_not_found_again_while_the_only_running_member_moves() {
     simulate(async {
         let site = Site::new().await;

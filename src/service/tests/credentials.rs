@@ -159,6 +159,7 @@ async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
     simulate(async {
         let site = Site::new().await;

@@ -76,6 +76,7 @@ fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn dispute_outlasts_a_restart_and_ends_when_the_voter_returns() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -118,6 +119,7 @@ fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn removal_of_the_absent_voter_decides_nothing() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -89,6 +89,7 @@ fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone()
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn late_restored_node_waits_for_its_siblings_and_joins_them() {
     simulate(async {
         let site = Site::new().await;
@@ -200,6 +201,7 @@ fn lost_majority_stops_for_a_restore_on_one_old_machine_and_new_ones() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
     simulate(async {
         let site = Site::new().await;
@@ -351,6 +353,7 @@ fn members_share_a_contest_and_an_outdated_record_neither_reopens_nor_ends_it() 
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn refusal_of_a_restored_node_ends_when_the_old_nodes_are_stopped() {
     simulate(async {
         let site = Site::new().await;
@@ -395,6 +398,7 @@ fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn recovery_drill_on_a_copy_refuses_requests_when_it_meets_production() {
     simulate(async {
         let site = Site::new().await;

@@ -98,6 +98,7 @@ fn h15_new_price_is_refused_and_the_remedy_keeps_the_past() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn new_price_is_refused_after_a_kill_of_all_nodes() {
     simulate(async {
         for size in [1, 3] {
@@ -148,6 +149,7 @@ fn last_command_is_recorded_by_a_shutdown_and_by_an_exit_without_one() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn rolling_upgrade_to_a_new_price_keeps_the_past() {
     simulate(async {
         let cluster = sold(3).await;

@@ -106,6 +106,7 @@ async fn change_ends(site: &Site, nodes: &[AppNode<Words>]) {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed() {
     simulate(async {
         let site = Site::new().await;
@@ -181,6 +182,7 @@ fn failed_adapter_is_named_and_not_bypassed_but_a_member_that_is_down_is_no_mism
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn only_a_change_with_a_second_listener_waits_for_a_member_that_is_down() {
     simulate(async {
         let site = Site::new().await;

@@ -236,6 +236,7 @@ fn failure_in_the_background_is_reported_and_fails_the_next_batch_and_sync() {
 
 /// The first flush is large enough to become durable, and to have its pages freed by the second.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn only_a_finished_flush_of_a_state_that_may_be_stored_becomes_durable() {
     for (may_be_stored, rows) in [(false, 0), (true, 4200)] {
         let disk = new_disk();

@@ -264,6 +264,7 @@ async fn run(quirk: Quirk) -> Report {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn suite_names_each_broken_rule() {
     assert_caught(BROKEN, run).await;
 }

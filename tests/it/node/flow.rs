@@ -64,6 +64,7 @@ fn median_distance(slots: &[Slot]) -> u64 {
 
 /// A client with 10,000 outstanding commands at most triples another client's median latency.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
     simulate(async {
         let cluster = start(BATCH).await;

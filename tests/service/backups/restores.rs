@@ -362,6 +362,7 @@ impl Dump for ValueDump {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();

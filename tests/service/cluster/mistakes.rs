@@ -48,6 +48,7 @@ fn names_are_checked_at_joining_connecting_and_restarting() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn new_cluster_at_a_dead_members_address_waits_or_founds_under_its_own_name() {
     simulate(async {
         let site = Site::new().await;

@@ -347,6 +347,7 @@ fn diverged_replica_is_rebuilt_and_a_retired_one_is_deleted() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn node_that_a_group_needs_keeps_its_files() {
     simulate(async {
         let mut site = Site::new(&[MAIN, CREATED]).await;
@@ -477,6 +478,7 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
 }
 
 #[tokio::test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn sync_that_fails_from_damage_is_repeated_on_a_new_copy() {
     let site = Site::new(&[CREATED]).await;
     let dir = site.dir(0, CREATED).await;
@@ -490,6 +492,7 @@ async fn sync_that_fails_from_damage_is_repeated_on_a_new_copy() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn faulty_release_does_not_cost_the_original_files() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;

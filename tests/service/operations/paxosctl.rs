@@ -35,6 +35,7 @@ fn samples(text: &str) -> BTreeMap<&str, f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     let dir = tempfile::tempdir().unwrap();
     let (settings, operator) = (settings(dir.path(), 4, 3), Operator(dir.path()));

@@ -87,6 +87,7 @@ fn panic_in_apply_costs_its_command_also_on_one_node_and_with_a_voter_down() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn rest_of_the_batch_is_applied_and_the_stream_marks_the_panic_as_an_error() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;

@@ -70,6 +70,7 @@ fn backup_that_a_later_release_has_refused_opens_with_the_right_one() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn backup_of_an_app_that_tables_have_refused_opens_with_the_app() {
     simulate(async {
         let cluster = cluster();

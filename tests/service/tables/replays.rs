@@ -453,6 +453,7 @@ fn command_that_differs_between_releases_is_found_at_once() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn node_without_peers_answers_a_local_read_after_half_of_the_timeout() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

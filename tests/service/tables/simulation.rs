@@ -115,6 +115,7 @@ fn table_that_a_new_level_fills_survives_a_rollback_and_reads_are_linearizable()
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn table_that_old_commands_fill_fails_the_upgrade() {
     CHANGE.set(|tx, cx| tx.insert(NOTES, &cx.slot().number(), &()));
     let simulation = simulation(read_sums()).upgrade_and_roll_back(New, add);
@@ -122,6 +123,7 @@ fn table_that_old_commands_fill_fails_the_upgrade() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn release_that_cannot_read_the_rows_fails_the_upgrade() {
     struct Retyped;
 

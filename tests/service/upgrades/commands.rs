@@ -220,6 +220,7 @@ fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn removed_field_passes_from_the_log_old_members_and_old_clients() {
     simulate(async {
         let with_memo = || Extended::Deposit { amount: 100, fee: 0, memo: Some("rent".to_owned()) };
@@ -243,6 +244,7 @@ fn removed_field_passes_from_the_log_old_members_and_old_clients() {
 /// **U9** At its first start, a founder of a cluster or group of the high-level API raises the log
 /// to the lowest state machine level that the members announce.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn u9_first_command_runs_at_the_founders_common_level() {
     simulate(async {
         for has_old_founder in [false, true] {

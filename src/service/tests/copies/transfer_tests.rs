@@ -311,6 +311,7 @@ fn printed_order_lets_a_replica_that_is_needed_overwrite_its_state() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn replica_that_is_needed_for_the_quorum_fetches_only_what_it_lacks() {
     simulate(LARGE, 70, async |site| {
         site.leave_behind(3).await;
@@ -388,6 +389,7 @@ fn copy_stops_before_it_fills_the_receivers_disk() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn staged_image_restores_the_quorum_if_there_is_room() {
     simulate(SMALL, 1, async |site| {
         site.shape.has_holdings = false;

@@ -94,6 +94,7 @@ fn state_that_only_new_commands_or_a_new_level_fill_survives_a_rollback() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn counter_of_old_commands_fails_the_upgrade() {
     let change: Change = |state, _, _| {
         state.added += 1;

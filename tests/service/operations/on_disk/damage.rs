@@ -36,6 +36,7 @@ async fn has_repaired(node: &Node, count: u64) {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn two_of_three_states_that_fail_in_apply_are_replaced_in_place() {
     simulate(async {
         let site = Site::new(&[MAIN, CREATED]).await;
@@ -76,6 +77,7 @@ fn damage_that_a_start_or_the_scrub_finds_in_an_idle_group_is_replaced() {
 ///
 /// **X7** It deletes that state only after a peer has read back a whole state of a later slot.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn x6_x7_damaged_replica_votes_and_keeps_its_files_without_an_intact_source() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;
@@ -153,6 +155,7 @@ fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
     simulate(async {
         let site = damage_beside_laggard(&[CREATED], false).await;

@@ -194,6 +194,7 @@ fn draw(rng: &mut Rng) -> Command {
 
 /// The workload has no `Release`, so only timers can put one in a history.
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn simulation_runs_the_timers_and_the_migration() {
     let workload = |rng: &mut Rng| {
         if rng.chance(200) {

@@ -182,6 +182,7 @@ fn names_that_are_exchanged_for_a_short_time_are_not_recorded() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn running_nodes_hold_no_thread_and_no_descriptor() {
     // Other tests start threads and open files.
     if !testkit::in_child_process(&[]) {

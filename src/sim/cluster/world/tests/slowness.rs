@@ -189,6 +189,7 @@ fn many_groups_share_a_narrow_link() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn operator_on_another_machine_gets_a_survey_in_two_seconds_beside_frozen_members() {
     let cluster = Cluster::ready(FAST);
     let address = format!("{}:7000", cluster.machines[0].address());

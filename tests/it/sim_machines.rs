@@ -254,7 +254,7 @@ fn the_same_seed_gives_the_same_run_twice_and_in_another_process() {
     assert_eq!(distinct.len(), first.len());
     let name = "sim_machines::the_same_seed_gives_the_same_run_twice_and_in_another_process";
     let child = testkit::command(std::env::current_exe().unwrap())
-        .args([name, "--exact", "--nocapture"])
+        .args([name, "--exact", "--include-ignored", "--nocapture"])
         .env(CHILD, "1")
         .output()
         .unwrap();

@@ -33,7 +33,7 @@ fn a_seed_has_one_hash_twice_in_a_process_and_in_two_processes() {
     assert_eq!(distinct.len(), own.len(), "{own:?}");
     let name = "traces::a_seed_has_one_hash_twice_in_a_process_and_in_two_processes";
     let output = testkit::command(env::current_exe().unwrap())
-        .args([name, "--exact", "--nocapture"])
+        .args([name, "--exact", "--include-ignored", "--nocapture"])
         .env(CHILD, "1")
         .output()
         .unwrap();

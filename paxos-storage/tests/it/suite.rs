@@ -95,6 +95,14 @@ fn wal_passes_the_conformance_suite() {
     assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
 }
 
+/// CI builds with `short_suite`, where the test above checks only some rules.
+#[test]
+#[cfg(short_suite)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn wal_keeps_every_rule_of_the_conformance_suite() {
+    assert_eq!(run(Device::default).unwrap().kept, Rule::ALL);
+}
+
 /// A shared log in which the suite uses one of two groups.
 #[derive(Default)]
 struct Shared(Device);

@@ -42,6 +42,8 @@ pub(crate) enum Layer {
     ModelWalks,
     /// The small world of the model of restores.
     ModelRestores,
+    /// The tests of the model of audits and panics.
+    ModelAudits,
     /// The tests of the log.
     Log,
     /// The unit tests of the host.
@@ -54,7 +56,7 @@ pub(crate) enum Layer {
     Store,
 }
 
-const ALL: [Layer; 22] = [
+const ALL: [Layer; 23] = [
     Layer::Compile,
     Layer::Rules,
     Layer::Properties,
@@ -72,6 +74,7 @@ const ALL: [Layer; 22] = [
     Layer::ModelLeases,
     Layer::ModelWalks,
     Layer::ModelRestores,
+    Layer::ModelAudits,
     Layer::Log,
     Layer::HostUnit,
     Layer::Host,
@@ -99,6 +102,7 @@ impl fmt::Display for Layer {
             Self::ModelLeases => "model-l",
             Self::ModelWalks => "model-w",
             Self::ModelRestores => "model-restores",
+            Self::ModelAudits => "model-audits",
             Self::Log => "log",
             Self::HostUnit => "host-unit",
             Self::Host => "host",
@@ -273,6 +277,7 @@ impl Layer {
                 Tests { only: &[SEEDS_OF_LOG], seeded: &SEEDED_OF_LOG, seeds, ..of(log, it) }
             }
             Self::ModelRestores => of("paxos-model-restores", &["--bins"]),
+            Self::ModelAudits => of("audit-model", &["--bins"]),
             Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, &["--tests"]) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),

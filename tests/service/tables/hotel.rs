@@ -74,6 +74,8 @@ impl<const IS_FIXED: bool> TableApp for Hotel<IS_FIXED> {
     type Reply = ();
     type Error = ();
     const TABLES: &[&dyn AnyTable] = &[&ROOMS, &MOVED, &INITIALS];
+    /// Small, so that a test can make a command read the file.
+    const CACHE_BYTES: usize = 512 << 10;
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
         match command {

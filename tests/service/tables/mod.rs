@@ -11,6 +11,7 @@ mod migrations;
 mod model;
 mod nearby_panics;
 mod panic_rollouts;
+mod panic_waits;
 mod panics;
 mod rare_rows;
 mod recipes;

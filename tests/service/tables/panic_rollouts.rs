@@ -18,10 +18,13 @@ use super::panics::{GuestIndex, WITH_EMILE, WITHOUT_EMILE, assert_rooms, check_i
 use super::replays::kill;
 use crate::support::simulation::simulate;
 
-const STUCK: &str = "stuck_at_panic";
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const STUCK: &str = "stuck_at_panic";
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-async fn open<const IS_FIXED: bool>(cluster: &TestCluster, index: usize) -> HotelNode<IS_FIXED> {
+pub(super) async fn open<const IS_FIXED: bool>(
+    cluster: &TestCluster,
+    index: usize,
+) -> HotelNode<IS_FIXED> {
     cluster.open_tables::<Hotel<IS_FIXED>>(index).await.unwrap()
 }
 
@@ -210,7 +213,7 @@ fn panic_in_a_unique_index_causes_one_copy() {
 }
 
 /// Makes a node that has missed the last commands need a copy.
-async fn trim(nodes: &[HotelNode<FAULTY>]) {
+pub(super) async fn trim(nodes: &[HotelNode<FAULTY>]) {
     let fill = (0..100).map(|room| Command::Book(format!("9{room}"), "x".repeat(100)));
     nodes[0].execute_all(fill.collect::<Vec<_>>()).await.unwrap();
     for node in nodes {

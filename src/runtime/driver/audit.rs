@@ -257,7 +257,7 @@ impl Driver {
             && let Some(slot) = self.propose_markers(&proposal, &proposal.actions, now)
         {
             if proposal.check > Slot::ZERO {
-                self.repair.note_verdict(&proposal.asked, &proposal.actions);
+                self.repair.note_verdict(self.leader, &proposal.asked, &proposal.actions);
             } else {
                 self.turns.batches.clear();
             }

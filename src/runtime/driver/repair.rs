@@ -8,6 +8,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::pacing::Backoff;
 use paxos_core::snapshot::SnapshotMeta;
@@ -31,6 +32,8 @@ pub(super) struct Repair {
     successors: Vec<ReplicaId>,
     /// And the incarnations that it suspended.
     suspended: Vec<(ReplicaId, Incarnation)>,
+    /// The leadership that gave that verdict.
+    ballot: Option<Ballot>,
 }
 
 /// The download that the apply task is waiting for.
@@ -56,10 +59,12 @@ impl Repair {
 
     pub(super) fn note_verdict(
         &mut self,
+        ballot: Option<Ballot>,
         judged: &BTreeMap<ReplicaId, Incarnation>,
         actions: &[(ReplicaId, Action)],
     ) {
         self.successors = judged.keys().copied().collect();
+        self.ballot = ballot;
         self.suspended.clear();
         for (id, action) in actions {
             if matches!(action, Action::Suspend { .. }) {
@@ -69,6 +74,11 @@ impl Repair {
                 self.successors.retain(|successor| successor != id);
             }
         }
+    }
+
+    /// The verdict of an earlier leadership may be about another dispute.
+    fn has_suspended(&self, ballot: Option<Ballot>, id: ReplicaId, own: Incarnation) -> bool {
+        self.ballot == ballot && self.suspended.contains(&(id, own))
     }
 
     pub(super) fn has_kept(&self, id: ReplicaId) -> bool {
@@ -132,7 +142,7 @@ impl Driver {
 
     /// Returns whether a peer has reported a complete state to a dispute that is still open here.
     pub(super) fn is_party_to_dispute(&self, peer: ReplicaId) -> bool {
-        let is_suspended = |own: &Incarnation| self.repair.suspended.contains(&(peer, *own));
+        let is_suspended = |own: &Incarnation| self.repair.has_suspended(self.leader, peer, *own);
         self.read_audit(|audit| audit.standing.findings.is_suspended) == Some(true)
             && self.incarnations.get(&peer).is_some_and(is_suspended)
     }
@@ -218,5 +228,24 @@ impl Driver {
     pub(super) fn is_repair_slow(&self, now: Time) -> bool {
         let is_slow = |fetch: &Fetch| now.since(fetch.began) >= self.config.election_timeout;
         self.repair.fetch.as_deref().is_some_and(is_slow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suspension_counts_only_for_its_leadership_and_incarnation() {
+        let peer = ReplicaId::new(2);
+        let [first, second] = [1, 2].map(|number| Incarnation::new(number, 0));
+        let [earlier, later] = [1, 2].map(|round| Some(Ballot::new(round, ReplicaId::new(1))));
+
+        let mut repair = Repair::default();
+        let suspension = Action::Suspend { field: None, is_outranked: false };
+        repair.note_verdict(earlier, &BTreeMap::from([(peer, first)]), &[(peer, suspension)]);
+        assert!(repair.has_suspended(earlier, peer, first));
+        assert!(!repair.has_suspended(later, peer, first));
+        assert!(!repair.has_suspended(earlier, peer, second));
     }
 }

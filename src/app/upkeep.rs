@@ -92,13 +92,12 @@ fn lower_priority() {
     }
 }
 
-/// Returns whether systemd filters the process's system calls. Its usual `~@resources` kills a
-/// process that changes its priority.
+/// Returns whether this thread's system calls may be filtered. A filter can kill a process that
+/// changes its priority, as systemd's usual `~@resources` does, and nothing tells whether it would.
 #[cfg(target_os = "linux")]
 fn has_system_call_filter() -> bool {
     let is_unfiltered = |status: String| status.lines().any(|line| line == "Seccomp:\t0");
-    std::env::var_os("INVOCATION_ID").is_some()
-        && !paxos_env::fs::read_to_string("/proc/self/status").is_ok_and(is_unfiltered)
+    !paxos_env::fs::read_to_string("/proc/thread-self/status").is_ok_and(is_unfiltered)
 }
 
 #[cfg(test)]

@@ -26,7 +26,6 @@ use crate::base::audit::{
 };
 use crate::base::skips::{Cause, Plan, SharedSkips};
 use crate::types::codec::cbor::fields::hash_bytes;
-use crate::types::codec::program::linked_program;
 
 /// The digest of each table that has rows.
 #[derive(Debug)]
@@ -70,7 +69,6 @@ pub(super) struct Audited {
     current: Mutex<(Slot, Arc<Summary>)>,
     audit: OnceLock<Arc<SharedAudit>>,
     skips: OnceLock<Arc<SharedSkips>>,
-    build: fn() -> Option<u64>,
     last_panic: AtomicU64,
 }
 
@@ -85,7 +83,6 @@ impl Audited {
             current,
             audit: OnceLock::new(),
             skips: OnceLock::new(),
-            build: schema.program,
             last_panic: AtomicU64::new(0),
         }
     }
@@ -219,7 +216,6 @@ impl Replayable for Audited {
             current,
             audit,
             skips: OnceLock::new(),
-            build: self.build,
             last_panic,
         }))
     }
@@ -250,9 +246,7 @@ impl Replayable for Audited {
     }
 
     fn build(&self) -> Option<u64> {
-        // The executable says nothing about the code in a shared library.
-        let is_shared = cfg!(target_os = "linux") && linked_program::<Self>().is_none();
-        if is_shared { None } else { (self.build)() }
+        self.program
     }
 
     fn observe_skips(&self, skips: &Arc<SharedSkips>) {

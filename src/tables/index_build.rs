@@ -20,6 +20,7 @@ use super::rows::{Change, ENTRY, IndexSummary, Indexes, PREFIX_BYTES, Row, Summa
 use super::saved::SavedRows;
 use super::schema::{Schema, starting_with};
 use super::state::State;
+use crate::types::codec::program::covers_shared_libraries;
 
 /// The name of the temporary file, until it is open.
 const SORTED: &str = "tables.sorted";
@@ -73,7 +74,7 @@ pub(super) fn verified(schema: &Schema, state: &State) -> io::Result<Indexes> {
         let name = index.keys.name;
         let Some(stored) = state.summary.indexes.get(name) else { continue };
 
-        // Nothing tells whether a function has changed, but it cannot have in the same executable.
+        // Nothing tells whether a function has changed, but it cannot have in the same build.
         let program = program_for(schema, index, &state.summary);
         let is_valid = if program.is_some() && stored.program == program {
             has_sample_entries(schema, index, state)?
@@ -87,10 +88,10 @@ pub(super) fn verified(schema: &Schema, state: &State) -> io::Result<Indexes> {
     Ok(verified)
 }
 
-/// Identifies the executable, unless the table is so small that every start verifies its indexes.
+/// Identifies the build, unless every start verifies the indexes, as it does for a small table.
 fn program_for(schema: &Schema, index: &DeclaredIndex, summary: &Summary) -> Option<u64> {
     let rows = summary.totals_of(schema.tables[index.table].name).rows;
-    (rows > SILENT_ROWS_MAX).then(schema.program).flatten()
+    (rows > SILENT_ROWS_MAX && covers_shared_libraries()).then(schema.program).flatten()
 }
 
 fn has_sample_entries(schema: &Schema, index: &DeclaredIndex, state: &State) -> io::Result<bool> {

@@ -25,7 +25,7 @@ use crate::types::codec::cbor::json;
 use crate::types::codec::cbor::loss::Loss;
 use crate::types::codec::cbor::named::Named;
 use crate::types::codec::cbor::stored::{self, Defaults};
-use crate::types::codec::program::{exact_program, program};
+use crate::types::codec::program::program;
 use crate::types::error::panic_message;
 
 /// The most bytes of a key and its value together. redb takes three times as many.
@@ -370,7 +370,7 @@ impl Schema {
         let mut schema = Self::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
         schema.is_under_test = A::is_under_test();
         schema.level = A::level();
-        schema.program = exact_program::<A>;
+        schema.program = program::<A>;
 
         A::indexes().into_iter().try_for_each(|index| schema.add_index(index))?;
         A::migrations().into_iter().try_for_each(|migration| schema.add_migration(migration))?;

@@ -603,7 +603,10 @@ fn start_checker<C: 'static>(
     if let Some(inspector) = codec.inspector() {
         let checker = Checker::new(inspector.schema, shared.known.machine, history.attachment());
         #[cfg(feature = "service")]
-        let checker = checker.in_program(crate::types::codec::program::linked_program::<C>());
+        let checker = {
+            use crate::types::codec::program::{covers_shared_libraries, program};
+            checker.in_program(covers_shared_libraries().then(program::<C>).flatten())
+        };
         history.attach(&checker.lineage());
         shared.checker.get_or_init(|| Arc::new(checker));
     }

@@ -41,6 +41,7 @@ use crate::service::server::admin::serve_admin;
 use crate::service::server::{Parts, calls, connections};
 use crate::service::state::Phase;
 use crate::settings::Settings;
+use crate::types::codec::program::program;
 use crate::types::error::{StopReason, panic_message};
 
 /// The pause after the directory could not be marked.
@@ -115,7 +116,12 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     let misread = blocking(move || credentials::check_literals(&given)).await?;
     let given = settings.clone();
     let support = launch.group_support();
-    let (opened, credentials) = blocking(move || open_directory(&given, support)).await?;
+    let (opened, credentials) = blocking(move || {
+        // The first call reads the whole executable, which must not hold up the runtime.
+        program::<()>();
+        open_directory(&given, support)
+    })
+    .await?;
     let (endpoint, listener) = network::bind(&settings, &opened, &credentials).await?;
     let parts = Arc::new(Parts::new(&settings, &opened, endpoint));
     let state = &parts.state;

@@ -229,28 +229,13 @@ impl<'a> History<'a> {
         )))
     }
 
-    pub(super) fn check_raise(&self, from: u32, to: u32) -> io::Result<()> {
-        if self.has_rows {
-            self.check_at_level(from)?;
-        }
-        // A raise to any other level is how an operator says that no migration is missing.
-        let mut levels =
-            self.schema.migrations.iter().map(|declared| declared.level).chain([self.schema.level]);
-        let Some(level) = levels.find(|level| *level <= to && self.may_skip_before(from, *level))
-        else {
-            return Ok(());
-        };
-
-        let skipped = level - 1;
-        Err(unsupported(format!(
-            "the data would go from level {from} to {level}, but the release of level \
-             {skipped} may have had another migration than those that this one lists, and so may any in between; \
-             run those releases, and raise to their levels first; only if none had one, run \
-             `paxosctl raise --level {skipped}` first"
-        )))
+    /// Refuses to raise data of this level, if its history contradicts the release.
+    pub(super) fn check_raise(&self, from: u32) -> io::Result<()> {
+        if self.has_rows { self.check_at_level(from) } else { Ok(()) }
     }
 
     /// Returns whether going from one level to another passes over one of which the release says nothing.
+    /// That is only a suspicion, because levels may have gaps.
     pub(super) fn may_skip_before(&self, from: u32, to: u32) -> bool {
         let before = to.saturating_sub(1);
         self.has_rows

@@ -36,7 +36,7 @@ impl MigrationAccess {
         let store = self.store()?;
         let mut report = TrialReport { migrations: pending(&store), ..TrialReport::default() };
         if store.level() < store.schema.level {
-            report.refusal = self.check_raise(store.schema.level).err().map(|why| why.to_string());
+            report.refusal = self.check_raise().err().map(|why| why.to_string());
         }
         if !report.migrations.is_empty() {
             Trial::copy(&store, on_progress)?.run(self.build, &mut report, on_progress)?;
@@ -57,9 +57,9 @@ impl Migrations for MigrationAccess {
         self.build
     }
 
-    fn check_raise(&self, level: u32) -> io::Result<()> {
+    fn check_raise(&self) -> io::Result<()> {
         let view = self.store()?.view();
-        History::check(&view.schema, &view.state)?.check_raise(view.level, level)
+        History::check(&view.schema, &view.state)?.check_raise(view.level)
     }
 
     fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {

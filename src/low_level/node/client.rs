@@ -367,7 +367,7 @@ impl<M: StateMachine> Client<M> {
         let level = target_level(level, self.shared.raisable_level(), peers)?;
         if let Some(migrations) = self.shared.migrations() {
             self.barrier().await.map_err(RaiseError::Client)?;
-            self.shared.home.call(check_migrations(migrations, level.machine)).await?;
+            self.shared.home.call(check_migrations(migrations)).await?;
         }
         let result = self.execute_control(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;

@@ -37,12 +37,9 @@ pub(crate) fn target_level(
     }
 }
 
-/// Refuses a raise that could skip a migration.
-pub(super) async fn check_migrations(
-    migrations: Arc<dyn Migrations>,
-    level: u32,
-) -> Result<(), RaiseError> {
-    let checked = spawn_blocking(move || migrations.check_raise(level)).await;
+/// Refuses a raise that would skip a migration.
+pub(super) async fn check_migrations(migrations: Arc<dyn Migrations>) -> Result<(), RaiseError> {
+    let checked = spawn_blocking(move || migrations.check_raise()).await;
     checked
         .map_err(io::Error::from)
         .flatten()

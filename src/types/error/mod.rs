@@ -673,7 +673,7 @@ pub enum RaiseError {
     /// [`crate::Client::level`].
     #[error("{0}")]
     Client(#[source] ClientError),
-    /// The raise could skip a migration of tables, or take another for it. Holds the reason, and
+    /// The raise would skip a migration of tables, or take another for it. Holds the reason, and
     /// the release to run.
     #[error("{0}")]
     Migration(String),

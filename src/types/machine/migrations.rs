@@ -45,8 +45,8 @@ pub trait Migrations: fmt::Debug + Send + Sync {
     /// Identifies the executable.
     fn build(&self) -> Build;
 
-    /// Fails if a raise could skip a migration, or take another for it. Blocks on the disk.
-    fn check_raise(&self, level: u32) -> io::Result<()>;
+    /// Fails if a raise would skip a migration, or take another for it. Blocks on the disk.
+    fn check_raise(&self) -> io::Result<()>;
 
     /// Runs the migrations that have not ended on a copy of the rows. Blocks on the disk.
     fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport>;

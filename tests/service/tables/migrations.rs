@@ -12,6 +12,7 @@ use super::hotel::{
     AUDIT_TIME, Command, EMILE, FAULTY, FIRST, FIXED, Hotel, HotelNode, INITIALS, MOVED, RELEASE,
     ROOMS, Release, book, found, has_alarm, initial, refusal, restart, roll_out, rows, warning,
 };
+use super::trial::trial;
 use crate::support::simulation::simulate;
 
 /// Longer than a blocked migration waits before it tries again.
@@ -248,7 +249,7 @@ fn backup_is_refused_exactly_if_it_lacks_a_retired_migration() {
 #[test]
 fn skipped_release_is_reported_and_a_raise_past_its_retired_migration_is_refused() {
     simulate(async {
-        let (cluster, _first) = found::<FAULTY>(1, FIRST).await;
+        let (mut cluster, _first) = found::<FAULTY>(1, FIRST).await;
         let nodes = roll_out::<FAULTY>(&cluster, DROPPING).await;
         assert_mentions(
             &warning(&nodes, "release_skipped").await,
@@ -256,48 +257,33 @@ fn skipped_release_is_reported_and_a_raise_past_its_retired_migration_is_refused
         );
 
         // A start knows only the level of the previous release, which is now high enough.
+        cluster.settings_mut().auto_raise = true;
         let node = restart::<FAULTY>(&cluster, 0, RETIRING).await;
         for level in [1, 2] {
             assert_names_the_release(&raise(&node, level).await.unwrap_err());
         }
+        assert_names_the_release(&trial(&node).await.refusal.unwrap());
+        assert_names_the_release(&warning(&[node], "raise_refused").await);
         assert_eq!(follow_remedy(&cluster, RETIRING).await, ["1=A"]);
     });
 }
 
 #[test]
-fn migration_does_not_begin_after_a_jump_of_levels_and_both_remedies_work() {
-    simulate(async {
-        for had_migration in [true, false] {
-            let (mut cluster, _first) = found::<FAULTY>(1, FIRST).await;
-            cluster.settings_mut().auto_raise = true;
-            let nodes = roll_out::<FAULTY>(&cluster, DOTTING).await;
-            let reason = raise(&nodes[0], 2).await.unwrap_err();
-            assert_mentions(&reason, "the release of level 1 may have had another");
-            assert_mentions(&reason, "`paxosctl raise --level 1`");
-            assert_eq!(warning(&nodes, "raise_refused").await, reason);
+fn levels_with_gaps_are_raised_without_an_operator() {
+    const TENTH: &dyn Migration =
+        &ForEachRow::new("fill", 10, ROOMS, |tx, room, guest| fill::<FAULTY>(tx, &room, &guest));
+    const RELEASES: [Release; 2] =
+        [release(10, &[TENTH]), release(20, &[&Retired::new("fill", 10)])];
 
-            if had_migration {
-                assert_eq!(follow_remedy(&cluster, DOTTING).await, ["1=A."]);
-            } else {
-                raise(&nodes[0], 1).await.unwrap();
-                until_ended(&nodes, DOTTING).await;
-                assert_eq!(cause(&nodes[0], "raise_refused"), None);
-            }
+    simulate(async {
+        let (mut cluster, _first) = found::<FAULTY>(1, FIRST).await;
+        cluster.settings_mut().auto_raise = true;
+        for release in RELEASES {
+            let nodes = roll_out::<FAULTY>(&cluster, release).await;
+            until_within(PATIENCE, "the raise", || nodes[0].host().level() == release.level).await;
+            until_ended(&nodes, release).await;
+            assert_eq!(rows(&nodes[0], INITIALS).await, ["1=A"]);
         }
-    });
-}
-
-#[test]
-fn release_that_lists_only_an_earlier_migration_does_not_skip_a_level() {
-    const LATER: Release = release(3, &[RETIRED_FILL]);
-
-    simulate(async {
-        let (cluster, _first) = found::<FAULTY>(1, FIRST).await;
-        upgrade(&cluster, FILLING).await;
-        let node = restart::<FAULTY>(&cluster, 0, LATER).await;
-        assert_mentions(&raise(&node, 3).await.unwrap_err(), "`paxosctl raise --level 2`");
-        raise(&node, 2).await.unwrap();
-        raise(&node, 3).await.unwrap();
     });
 }
 

@@ -64,7 +64,7 @@ impl TableApp for Rooms {
     }
 }
 
-async fn trial(node: &RoomsNode) -> TrialReport {
+pub(super) async fn trial<A: TableApp>(node: &AppNode<Tables<A>>) -> TrialReport {
     let answer = ask_node(node.probes(), &Request::TryMigrations).await;
     let Ok(Answer::MigrationsTried(report)) = answer else { panic!("{answer:?}") };
     report
@@ -107,7 +107,6 @@ fn trial_lists_the_failing_rows_of_chained_migrations_and_changes_nothing() {
             assert_mentions(&report.failures[index], bad[index].0);
             assert_mentions(&report.failures[index], why);
         }
-        assert_mentions(&report.refusal.unwrap(), "raise --level 1");
         assert_eq!(node.read(describe).await, Ok(before));
         assert_eq!(cause(&node, "command_panicked"), None);
         assert!(!fs::exists(state_dir(&cluster, 0).join("tables.trial")).unwrap());
@@ -115,7 +114,6 @@ fn trial_lists_the_failing_rows_of_chained_migrations_and_changes_nothing() {
         for (name, _) in bad {
             node.execute((name.to_owned(), None)).await.unwrap().unwrap();
         }
-        raise(&node, 1).await;
         let report = trial(&node).await;
         assert_eq!((report.migrations.len(), report.failed, report.refusal), (2, 0, None));
 
@@ -131,7 +129,6 @@ fn trial_of_a_blocked_migration_counts_more_rows_than_it_lists() {
     simulate(async {
         let cluster = TestCluster::new(1).unwrap();
         let node = upgraded(&cluster, |_| 0).await;
-        raise(&node, 1).await;
         raise(&node, LEVEL).await;
         eventually("the block", async || cause(&node, "migration_blocked")).await;
 

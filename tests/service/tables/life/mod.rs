@@ -283,7 +283,7 @@ impl<'a> Life<'a> {
         }
         self.trace.push(format!("raise to {level}"));
         let access = self.tables().migration_access().unwrap();
-        access.check_raise(level).map_err(|error| error.to_string())?;
+        access.check_raise().map_err(|error| error.to_string())?;
 
         // Release 0.1.5 keeps no record of a migration that waits for another.
         self.model.has_old_steps &= level == self.model.level + 1 && self.status().is_none();
@@ -294,12 +294,19 @@ impl<'a> Life<'a> {
     }
 
     async fn raise(&mut self) {
-        let Err(refusal) = self.try_raise().await else { return };
+        let release = self.release;
+        if (release.earlier, self.model.level) != (Earlier::SumDropped, 0) {
+            return self.try_raise().await.unwrap();
+        }
+
+        // Health warns of the gap, and the operator lists the sum. A start cannot refuse that
+        // release, because the previous one was above the sum's level too.
+        let listing = Release { level: 2, earlier: Earlier::Retired, ..release };
+        self.start(listing, None).await.unwrap();
+        let refusal = self.try_raise().await.unwrap_err();
         self.outcomes.insert("refused raise");
         self.check();
 
-        let release = self.release;
-        assert_eq!((release.earlier, self.model.level), (Earlier::SumDropped, 0), "{refusal}");
         self.run_named_release(&refusal, None).await;
         self.start(release, None).await.unwrap();
         self.try_raise().await.unwrap();
@@ -310,7 +317,6 @@ impl<'a> Life<'a> {
         let remedies = [
             (r#"run the release that has the function of "sum""#, 1),
             (r#"run the release that has the function of "move""#, 2),
-            ("the release of level 1 may have had another", 1),
         ];
         let named = remedies.into_iter().find(|(remedy, _)| refusal.contains(*remedy));
         let level = self.model.level.max(named.expect("a refusal names a release").1);
@@ -339,7 +345,7 @@ impl<'a> Life<'a> {
         for _ in 0..3 {
             let Err(refusal) = self.start(release, backup).await else {
                 assert_ne!(release.earlier, Earlier::SumRenamed);
-                // Only the raise can refuse a release that says nothing of a skipped level.
+                // Nothing refuses a release that says nothing of a skipped level.
                 if release.earlier == Earlier::SumDropped {
                     self.raise().await;
                 }

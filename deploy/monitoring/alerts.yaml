@@ -257,7 +257,7 @@ groups:
           summary: "No backup of {{ $labels.job }} was read back for three intervals."
           runbook_url: docs/scheduled-backups.md#monitoring
 
-      # PaxosNodeNotReady covers the problems that are not warnings.
+      # PaxosNodeNotReady covers the problems that are not warnings. A correct client can cause those about queries.
       - alert: PaxosProblem
         expr: |-
           paxos_problem{
@@ -268,7 +268,7 @@ groups:
             name!~"shard_clock_ahead|certificate_expiry|certificate_files",
             name!~"client_port_certificate_expiry|client_port_certificate_unusable",
             name!~"client_port_full|backup_failed|backup_slow|backup_unverified|backup_clock",
-            name!~"groups_unavailable",
+            name!~"groups_unavailable|query_name_differs|query_field_ignored",
           }
         for: 15m
         labels: { severity: warning }

@@ -2,13 +2,17 @@
 //!
 //! # Invariants
 //!
-//! - A node answers a query in this form only if it reads it whole, and as the named type or
-//!   variant. Two structs can have the same fields and answer type, so only the name tells them apart.
+//! - A node answers every query that it can decode. Another name or an unknown field may be harmless,
+//!   so it only causes a warning.
 //! - A revised query is shorter, so revisions end.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use serde::Serialize;
 use serde::de::{self, DeserializeOwned, Visitor};
 
+use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat;
 use crate::types::codec::cbor::item::Item;
 use crate::types::codec::cbor::named::Named;
@@ -17,6 +21,26 @@ use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
 /// How a node of release 0.1.5 or earlier refuses the name. Its errors are only texts.
 const NAME_IS_UNREAD: &str = "bytes follow the end of the value";
+
+/// The warnings of one replica. Each is given once, because finding it costs more than the query.
+#[derive(Default)]
+pub(super) struct Warnings {
+    /// Absent until the replica has started.
+    pub(super) problems: OnceLock<Problems>,
+    has_other_name: AtomicBool,
+    has_ignored_field: AtomicBool,
+}
+
+impl Warnings {
+    fn give(&self, is_given: &AtomicBool, find: impl FnOnce() -> Option<Problem>) {
+        if let Some(problems) = self.problems.get().filter(|_| !is_given.load(Ordering::Relaxed))
+            && let Some(problem) = find()
+        {
+            is_given.store(true, Ordering::Relaxed);
+            problems.report(problem);
+        }
+    }
+}
 
 /// Returns the names of the value's struct and of those that it only wraps. An enum needs none,
 /// because its bytes name the variant.
@@ -56,31 +80,45 @@ pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<Vec<u
     Ok(bytes)
 }
 
-pub(super) fn decode<Q: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Q, CodecError> {
+pub(super) fn decode<Q: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    warnings: &Warnings,
+) -> Result<Q, CodecError> {
     let (Item(value), Item(name)) = Item::split_first(bytes);
     let (query, may_have_loss) = inspect::decode::<Q>(value, DEFAULT_NESTING_MAX)?;
 
-    // An earlier client cannot leave out its defaults, and relies on unknown fields being ignored.
-    if name.is_empty() {
-        return Ok(query);
-    }
-
-    if let Some(sent) = cbor::decode::<Option<String>>(name, DEFAULT_NESTING_MAX)?
-        && let names = names_of(&query)
-        && let Some(served) = names.first().filter(|_| !names.contains(&sent.as_str()))
-        && !is_tagged_enum::<Q>()
+    // A client of release 0.1.5 or earlier sends no name.
+    if !name.is_empty()
+        && let Some(sent) = cbor::decode::<Option<String>>(name, DEFAULT_NESTING_MAX)?
     {
-        return Err(CodecError(format!(
-            "it is a `{sent:.100}`, but the node serves `{served}`; if they are the same query, put \
-             `#[serde(rename = \"{served}\")]` on the client's type, and otherwise make both \
-             variants of one enum"
-        )));
+        warnings.give(&warnings.has_other_name, || other_name(&query, &sent));
     }
-
     if may_have_loss {
-        compat::check_query(inspect::schema::<Q>(), value).map_err(CodecError)?;
+        warnings.give(&warnings.has_ignored_field, || ignored_field::<Q>(value));
     }
     Ok(query)
+}
+
+/// Two structs can have the same fields and answer type, so only the name tells them apart.
+fn other_name<Q: Serialize + DeserializeOwned>(query: &Q, sent: &str) -> Option<Problem> {
+    let names = names_of(query);
+    let served = names.first().filter(|_| !names.contains(&sent) && !is_tagged_enum::<Q>())?;
+
+    let cause = format!("a client's query `{sent:.100}` was answered as a `{served}`");
+    let remedy = format!(
+        "if they are different queries, make both variants of one enum; otherwise nothing is wrong, \
+         and `#[serde(rename = \"{served}\")]` on the client's type avoids this warning"
+    );
+    Some(Problem::warning("query_name_differs", cause, remedy))
+}
+
+fn ignored_field<Q: Serialize + DeserializeOwned>(value: &[u8]) -> Option<Problem> {
+    let paths = compat::ignored_in_query(inspect::schema::<Q>(), value)?;
+
+    let cause = format!("a client's query was answered without {paths}, which this release lacks");
+    let remedy = "if the answer depends on that, upgrade this node, and give the query's type \
+                  `#[serde(deny_unknown_fields)]`";
+    Some(Problem::warning("query_field_ignored", cause, remedy))
 }
 
 /// Returns the same query in a form that may meet a node's objection: without its name, or without
@@ -93,6 +131,8 @@ pub(super) fn revise<Q: Serialize + DeserializeOwned>(
     let revised = if objection.ends_with(NAME_IS_UNREAD) {
         value.to_vec()
     } else {
+        // After an unknown field, serde lists those that the node needs.
+        let objection = objection.split_once(", expected ").map_or(objection, |(start, _)| start);
         [&compat::strip(inspect::schema::<Q>(), value, objection).ok()?[..], name].concat()
     };
     (revised.len() < bytes.len()).then_some(revised)
@@ -131,10 +171,18 @@ mod tests {
         n: u64,
     }
 
+    /// Returns the query, if a node decodes it, and the node's warnings.
+    fn read<Q: Serialize + DeserializeOwned>(bytes: &[u8]) -> (Option<Q>, Vec<Problem>) {
+        let warnings = Warnings::default();
+        let problems = warnings.problems.get_or_init(Problems::default);
+        let query = decode(bytes, &warnings).ok();
+        (query, problems.list())
+    }
+
     fn receive<Q: Serialize + DeserializeOwned>(
         sent: &(impl Serialize + DeserializeOwned),
-    ) -> Result<Q, String> {
-        decode(&encode(sent).expect("the query is valid")).map_err(|error| error.0)
+    ) -> (Option<Q>, Vec<Problem>) {
+        read(&encode(sent).expect("the query is valid"))
     }
 
     /// Returns the client's result for `Plus { n: 3 }`, and all that it has sent to `node`.
@@ -176,34 +224,36 @@ mod tests {
     }
 
     #[test]
-    fn client_keeps_the_name_for_a_node_that_serves_another_struct() {
-        let (answer, requests) = ask(|bytes| cbor::encode(&decode::<Add>(bytes)?.n));
-        assert_eq!(answer, None);
+    fn node_that_serves_another_struct_answers_the_first_request() {
+        let warnings = Warnings::default();
+        let (answer, requests) = ask(|bytes| cbor::encode(&decode::<Add>(bytes, &warnings)?.n));
+        assert_eq!(answer, Some(3));
         assert_eq!(requests, [NAMED]);
     }
 
     #[test]
     fn client_of_0_1_5_is_served_under_any_name() {
-        assert_eq!(decode(UNNAMED).ok(), Some(Plus { n: 3 }));
-        assert_eq!(decode(UNNAMED).ok(), Some(Add { n: 3 }));
+        assert_eq!(read(UNNAMED), (Some(Plus { n: 3 }), Vec::new()));
+        assert_eq!(read(UNNAMED), (Some(Add { n: 3 }), Vec::new()));
     }
 
     #[test]
-    fn refusal_of_a_renamed_struct_names_the_line_that_ends_it() {
+    fn warning_of_a_renamed_struct_names_the_line_that_avoids_it() {
         #[derive(Deserialize, Serialize)]
         #[serde(rename = "Plus")]
         struct Corrected {
             n: u64,
         }
 
-        let refusal = receive::<Plus>(&Add { n: 3 }).expect_err("the names differ");
-        assert!(refusal.contains(r#"#[serde(rename = "Plus")]"#), "{refusal}");
-        assert_eq!(receive(&Corrected { n: 3 }), Ok(Plus { n: 3 }));
+        let (query, warnings) = receive(&Add { n: 3 });
+        assert_eq!(query, Some(Plus { n: 3 }));
+        assert!(warnings[0].remedy.contains(r#"#[serde(rename = "Plus")]"#), "{warnings:?}");
+        assert_eq!(receive(&Corrected { n: 3 }), (Some(Plus { n: 3 }), Vec::new()));
     }
 
     #[test]
     fn enum_is_identified_by_its_variant_unless_it_is_untagged() {
-        macro_rules! served_variants {
+        macro_rules! warnings_of_answered {
             ($($form:tt)*) => {{
                 #[derive(Deserialize, Serialize)]
                 #[serde($($form)*)]
@@ -219,12 +269,13 @@ mod tests {
                 }
 
                 let queries = [Sent::Plus { n: 3 }, Sent::Times { n: 3 }];
-                queries.map(|query| receive::<Served>(&query).is_ok())
+                let received = queries.map(|query| receive::<Served>(&query));
+                received.map(|(query, warnings)| query.map(|_| warnings.len()))
             }};
         }
 
-        assert_eq!(served_variants!(tag = "kind"), [true, false]);
-        assert_eq!(served_variants!(tag = "kind", content = "of"), [true, false]);
-        assert_eq!(served_variants!(untagged), [false, false]);
+        assert_eq!(warnings_of_answered!(tag = "kind"), [Some(0), None]);
+        assert_eq!(warnings_of_answered!(tag = "kind", content = "of"), [Some(0), None]);
+        assert_eq!(warnings_of_answered!(untagged), [Some(1), Some(1)]);
     }
 }

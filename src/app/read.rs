@@ -8,8 +8,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use tokio::sync::oneshot;
 
-use super::query;
+use super::query::{self, Warnings};
 use super::reply::ByteString;
+use crate::base::problem::Problems;
 use crate::low_level::node::client::Client;
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::{ClientError, Incompatibility, Rejection};
@@ -22,7 +23,8 @@ const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.
 ///
-/// A node refuses a struct with another name for serde, and a query that uses a field which it lacks.
+/// A node ignores a field that it lacks, as serde does, and its health warns of that. Give the type
+/// `#[serde(deny_unknown_fields)]` to have such a query refused instead.
 pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
     /// The result of the query.
     type Answer: Serialize + DeserializeOwned;
@@ -168,10 +170,16 @@ impl fmt::Debug for Answer {
     }
 }
 
-type Handler<A> = fn(&A, &[u8]) -> Result<Vec<u8>, CodecError>;
+type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Vec<u8>, CodecError>;
 
 /// The [`Query`] type that a node answers. It can be set while the node runs.
-pub(crate) struct QueryHandler<A>(Arc<RwLock<Option<Served<A>>>>);
+pub(crate) struct QueryHandler<A>(Arc<Shared<A>>);
+
+/// The groups of a kind share the type, but not the warnings.
+struct Shared<A> {
+    served: Arc<RwLock<Option<Served<A>>>>,
+    warnings: Warnings,
+}
 
 struct Served<A> {
     type_name: &'static str,
@@ -180,19 +188,29 @@ struct Served<A> {
 
 impl<A> QueryHandler<A> {
     pub(crate) fn new() -> Self {
-        Self(Arc::default())
+        Self(Arc::new(Shared { served: Arc::default(), warnings: Warnings::default() }))
+    }
+
+    /// Returns a handler of the same type of queries, for another replica.
+    pub(crate) fn for_replica(&self) -> Self {
+        Self(Arc::new(Shared { served: Arc::clone(&self.0.served), warnings: Warnings::default() }))
+    }
+
+    /// Sets where this replica warns of queries that differ from the type.
+    pub(crate) fn warn_in(&self, problems: &Problems) {
+        self.0.warnings.problems.get_or_init(|| problems.clone());
     }
 
     /// Decodes all later remote queries as `Q`.
     pub(crate) fn set<Q: Query<A>>(&self) {
-        let handler: Handler<A> = |state, query| {
-            let query = query::decode::<Q>(query);
+        let handler: Handler<A> = |state, query, warnings| {
+            let query = query::decode::<Q>(query, warnings);
             let query = query.map_err(|error| CodecError(format!("{UNREAD_QUERY}{error}")))?;
             cbor::encode(&query.answer(state))
         };
         let type_name = type_name::<Q>();
 
-        let mut served = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut served = self.0.served.write().unwrap_or_else(PoisonError::into_inner);
         let replaced = served.replace(Served { type_name, handler }).map(|old| old.type_name);
         if let Some(replaced) = replaced.filter(|replaced| *replaced != type_name) {
             tracing::warn!(
@@ -203,13 +221,13 @@ impl<A> QueryHandler<A> {
     }
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
-        let served = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let served = self.0.served.read().unwrap_or_else(PoisonError::into_inner);
         let handler = served.as_ref().map(|served| served.handler);
         drop(served);
 
         let unset = "this node answers no remote queries; give it a `paxos::app::Query` type with \
                      `serve_queries` or, for a created group, `Kinds::queries`";
-        handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query)
+        handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query, &self.0.warnings)
     }
 }
 

@@ -84,9 +84,14 @@ impl Kinds {
     pub fn tables<A: TableApp>(mut self, kind: &str) -> Self {
         let queries = self.query_handler::<Tables<A>>();
         self.machine_queries::<Tables<A>>().register(kind, move |group, builder, settings, dir| {
+            let queries = queries.for_replica();
             let open = opening::<A>(settings, group, queries.clone());
             let dir = dir.clone();
-            async move { Ok(dir.start(builder, open).await?) }
+            async move {
+                let node = dir.start(builder, open).await?;
+                queries.warn_in(node.problems());
+                Ok(node)
+            }
         })
     }
 }

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 23] = [
+const PRIVATE_PROBLEMS: [&str; 24] = [
     "stopped",
     "state_damaged",
     "state_diverged",
@@ -48,6 +48,7 @@ const PRIVATE_PROBLEMS: [&str; 23] = [
     "state_repair",
     "scrub_failed",
     "duplicate_keys",
+    "query_field_ignored",
     "command_panicked",
     "stuck_at_panic",
     "index_unusable",

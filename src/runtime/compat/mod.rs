@@ -250,11 +250,11 @@ impl Checker {
     }
 }
 
-/// Fails with an objection if this release ignores a part of a query.
+/// Names the parts of a query that this release ignores, if there are any.
 #[cfg(feature = "service")]
-pub(crate) fn check_query(schema: Schema, query: &[u8]) -> Result<(), String> {
-    let copy = (schema.reencode)(query).map_err(|error| error.0)?;
-    refuse(&probe::losses(schema, query, &copy))
+pub(crate) fn ignored_in_query(schema: Schema, query: &[u8]) -> Option<String> {
+    let copy = (schema.reencode)(query).ok()?;
+    paths_of(&probe::losses(schema, query, &copy))
 }
 
 /// Returns whether every command is valid CBOR, so that some release may be able to decode it.
@@ -265,12 +265,13 @@ pub(crate) fn is_well_formed(payload: &Payload) -> bool {
 
 /// Fails with an objection that names the losses, if there are any.
 fn refuse(losses: &BTreeSet<Loss>) -> Result<(), String> {
-    if losses.is_empty() {
-        return Ok(());
-    }
+    paths_of(losses).map_or(Ok(()), |paths| Err(truncated(format!("{paths} would be lost"))))
+}
+
+fn paths_of(losses: &BTreeSet<Loss>) -> Option<String> {
     let mut paths: Vec<_> = losses.iter().map(|loss| loss.path.as_str()).collect();
     paths.dedup();
-    Err(truncated(format!("`{}` would be lost", paths.join("`, `"))))
+    (!paths.is_empty()).then(|| format!("`{}`", paths.join("`, `")))
 }
 
 fn truncated(mut objection: String) -> String {

@@ -152,11 +152,14 @@ impl Kinds {
             kind,
             move |group, builder, settings, dir| {
                 let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
+                let queries = queries.for_replica();
                 let machine = machine.with_queries(queries.clone());
                 let checked = dir.check_no_tables();
-                async {
+                async move {
                     checked?;
-                    Ok(builder.start(machine).await?)
+                    let node = builder.start(machine).await?;
+                    queries.warn_in(node.problems());
+                    Ok(node)
                 }
             },
         )

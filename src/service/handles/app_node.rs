@@ -53,6 +53,7 @@ impl<A: AppType> Deref for AppNode<A> {
 
 impl<A: AppType> AppNode<A> {
     pub(crate) fn new(service: Service<A::Machine>, queries: QueryHandler<A::State>) -> Self {
+        queries.warn_in(&service.parts.state.problems);
         Self { group: Group::main(&service.parts.routing), service, queries }
     }
 

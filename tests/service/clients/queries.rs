@@ -1,9 +1,10 @@
-//! A query gets its own answer or an error, whatever the node serves.
+//! A node answers each query that it can decode, and warns if that differs from its own type.
 
 use bytes::Bytes;
 use paxos::app::{Query, Read};
-use paxos::{ClientError, Rejection, SessionToken};
+use paxos::{ClientError, GroupId, Kinds, Opener, Rejection, SessionToken};
 use serde::{Deserialize, Serialize};
+use testkit::{PATIENCE, eventually, until_within};
 
 use crate::support::counters::{next, patient_cluster, start_counters};
 use crate::support::groups::Counter;
@@ -11,6 +12,12 @@ use crate::support::simulation::simulate;
 
 #[derive(Deserialize, Serialize)]
 struct Plus {
+    n: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename = "Plus")]
+struct StrictPlus {
     n: u64,
 }
 
@@ -67,6 +74,7 @@ macro_rules! answers {
 
 answers! {
     Plus => |Plus { n }, total| total + n,
+    StrictPlus => |StrictPlus { n }, total| total + n,
     Times => |Times { n }, total| total * n,
     NextPlus => |it, total| (it.factor * (total + it.n)).min(it.at_most.unwrap_or(u64::MAX)),
     Served => |Served(Plus { n }), total| total + n,
@@ -83,35 +91,75 @@ fn assert_unsupported(outcome: Result<u64, ClientError>, expected: &str) {
 }
 
 #[test]
-fn query_of_another_type_or_with_a_new_field_in_use_is_refused() {
+fn query_of_another_type_or_with_a_new_field_is_answered_with_a_warning() {
     simulate(async {
-        let cluster = patient_cluster(1);
-        let node = start_counters(&cluster).await.remove(0);
-        node.execute(4).await.unwrap();
-        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
-
-        node.serve_queries::<Renamed>();
-        assert_eq!(client.query(Request::Total).await, Ok(4));
-
         for serve in [
             paxos::AppNode::<Counter>::serve_queries::<Served>,
             paxos::AppNode::<Counter>::serve_queries::<Plus>,
             paxos::AppNode::<Counter>::serve_queries::<Wrapped>,
         ] {
+            let cluster = patient_cluster(1);
+            let node = start_counters(&cluster).await.remove(0);
+            node.execute(4).await.unwrap();
+            let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+            let causes = || {
+                let problems = node.probes().problems().list().into_iter();
+                let warnings = problems.filter(|problem| problem.name.starts_with("query_"));
+                warnings.map(|problem| problem.cause).collect::<Vec<_>>()
+            };
+
+            node.serve_queries::<Renamed>();
+            assert_eq!(client.query(Request::Total).await, Ok(4));
             serve(&node);
             assert_eq!(client.query(Plus { n: 1 }).await, Ok(5));
-            assert_unsupported(client.query(Times { n: 1 }).await, "it is a `Times`");
+            assert_eq!(causes(), [""; 0]);
 
-            let plain = NextPlus::default();
-            assert_eq!(client.query(plain).await, Ok(5));
-            assert_eq!(client.query_with_token(&mut SessionToken::default(), plain).await, Ok(5));
-            assert_eq!(next(&mut client.query_changes(plain)).await, Ok(5));
-
-            for at_most in [Some(0), Some(2)] {
-                assert_unsupported(client.query(NextPlus { at_most, ..plain }).await, "at_most");
-            }
-            assert_unsupported(client.query(NextPlus { factor: 0, ..plain }).await, "factor");
+            assert_eq!(client.query(Times { n: 1 }).await, Ok(5));
+            let capped = NextPlus { at_most: Some(2), ..NextPlus::default() };
+            assert_eq!(client.query(capped).await, Ok(5));
+            let [field, name] = &causes()[..] else { panic!("{:?}", causes()) };
+            assert!(field.contains("at_most") && name.contains("`Times`"), "{field} {name}");
+            assert!(node.health().is_ready());
         }
+    });
+}
+
+#[test]
+fn type_that_denies_unknown_fields_refuses_only_those_in_use() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        node.serve_queries::<StrictPlus>();
+        node.execute(4).await.unwrap();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+
+        let plain = NextPlus::default();
+        assert_eq!(client.query(plain).await, Ok(5));
+        assert_eq!(client.query_with_token(&mut SessionToken::default(), plain).await, Ok(5));
+        assert_eq!(next(&mut client.query_changes(plain)).await, Ok(5));
+
+        for at_most in [Some(0), Some(2)] {
+            assert_unsupported(client.query(NextPlus { at_most, ..plain }).await, "at_most");
+        }
+        assert_unsupported(client.query(NextPlus { factor: 0, ..plain }).await, "factor");
+    });
+}
+
+#[test]
+fn host_warns_of_a_query_to_a_created_group() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let kinds = Kinds::new().app("counter", |_| Counter(4)).queries::<Counter, Plus>();
+        let host = Opener::new(cluster.settings(0)).kinds(kinds).host().await.unwrap();
+        host.serve_clients();
+        let id = GroupId::new(7);
+        eventually("a group", async || host.create(id, "counter").await.ok()).await;
+
+        let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
+        let group = client.group::<Counter>(id).await.unwrap();
+        assert_eq!(group.query(Times { n: 1 }).await, Ok(5));
+        let warns = || host.prometheus().contains("query_name_differs");
+        until_within(PATIENCE, "the warning", warns).await;
     });
 }
 
@@ -126,7 +174,7 @@ fn node_reads_the_queries_of_earlier_clients_and_refuses_invalid_ones() {
             (b"\xa1\x61n\x03\x64Plus", Some(3)),
             (b"\xa1\x61n\x03", Some(3)),
             (b"\xa2\x61n\x03\x61x\x01", Some(3)),
-            (b"\xa2\x61n\x03\x61x\x01\xf6", None),
+            (b"\xa2\x61n\x03\x61x\x01\xf6", Some(3)),
             (b"\xa1\x61n\x03\x64Pl", None),
             (b"\xbb\xff\xff\xff\xff\xff\xff\xff\xff", None),
             (b"\xff", None),

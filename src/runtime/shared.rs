@@ -303,7 +303,7 @@ impl Shared {
         self.audit.get()?.unconfirmed_panic()
     }
 
-    /// Returns whether a membership lacks a silent member that alone may have applied a command.
+    /// Returns whether a membership lacks a member that alone may have applied a command.
     pub(crate) fn drops_needed_member(&self, next: &Membership) -> bool {
         self.skips.get().is_some_and(|skips| skips.needed().iter().any(|id| !next.contains(*id)))
     }

@@ -22,7 +22,7 @@ pub(crate) struct SharedSkips {
     is_overdue: AtomicBool,
     /// The problem of a panic that only the previous release or an operator can decide.
     refusal: Mutex<Option<Problem>>,
-    /// On a leader: the silent members that only an operator may remove.
+    /// On a leader: the members that only an operator may remove.
     needed: Mutex<Vec<ReplicaId>>,
 }
 

@@ -278,6 +278,12 @@ impl Driver {
             self.skipping.named.retain(|id| !self.replica.membership().contains(*id));
         }
 
+        // A member that has returned may later leave without an order.
+        let has_returned =
+            |id: &ReplicaId| self.heard(*id).is_some() && self.replica.membership().contains(*id);
+        self.skipping.named =
+            self.skipping.named.iter().copied().filter(|id| !has_returned(id)).collect();
+
         let has_departed = |id: &ReplicaId| {
             self.members().all(|member| member != *id) && !self.skipping.named.contains(id)
         };

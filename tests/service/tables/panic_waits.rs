@@ -152,6 +152,13 @@ fn automatic_repair_of_a_group_keeps_the_only_replica_that_has_answered() {
             sleep(4 * SECOND).await;
             assert_eq!(placement().voters, voters);
 
+            // It returns with the faulty build, so it still cannot send what it has answered.
+            if size == 4 {
+                open_host::<FAULTY>(&cluster, third).await;
+                sleep(2 * SECOND).await;
+                assert_eq!(placement().voters, voters);
+            }
+
             let _corrected = open_host::<FIXED>(&cluster, first).await;
             let faulty = hosts.iter().find(|host| host.id() == Some(voters[1])).unwrap();
             let guest = eventually("a read", async || guest(faulty).await).await;

@@ -96,14 +96,13 @@ impl Skips {
         members.all().filter(is_awaited).collect()
     }
 
-    /// Returns whether only a silent member may have applied a command, so that nothing but an
-    /// operator's order may remove it.
+    /// Returns whether a member alone may have applied a command, so that nothing but an operator's
+    /// order may remove it. At a panic that includes a running one, which may have just returned.
     pub(crate) fn needs(&self, members: &impl Members, id: ReplicaId, applied: Slot) -> bool {
         let may_be_source = |one: Instance| one.member() == id || has_left(members, one);
-        members.heard(id).is_none()
-            && (self.log.listed_for(applied.next()).any(may_be_source)
-                || self.log.list_before(applied.next()).is_none()
-                || self.panic().is_some())
+        let is_listed = self.log.listed_for(applied.next()).any(may_be_source)
+            || self.log.list_before(applied.next()).is_none();
+        self.panic().is_some() || members.heard(id).is_none() && is_listed
     }
 
     /// Rule H26.

@@ -201,7 +201,8 @@ impl World {
         let is_needed = node.rules.read() < self.end()
             || matches!(self.proposed, Proposed::InFlight(_))
             || node.rules.needs(&self.view(leader), id, node.applied);
-        if is_needed || node.heard.contains_key(&id) {
+        // If a running member leaves before the leader panics, the driver still waits for it.
+        if is_needed || node.heard.contains_key(&id) && node.rules.panic().is_none() {
             return None;
         }
 

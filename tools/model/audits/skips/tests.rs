@@ -74,6 +74,15 @@ fn member_of_the_leaders_build_is_not_replaced_while_it_alone_has_answered() {
 }
 
 #[test]
+fn running_member_is_not_replaced_while_it_alone_has_answered() {
+    let steps = [Step::Run(THIRD), Step::Run(FIRST), Step::Join(Panics), Step::Read(FIRST)];
+    let world = world_after([Panics, Panics, Correct], &steps);
+
+    let mut world = world.after(&Step::Replace(THIRD)).unwrap_or(world);
+    assert_eq!(world.serves(&[FIRST, SECOND, JOINER]), Ok(false));
+}
+
+#[test]
 fn silent_copy_of_a_replaced_member_is_waited_for_despite_its_earlier_report() {
     let steps = [
         Step::Run(THIRD),

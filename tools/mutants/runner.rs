@@ -208,7 +208,7 @@ impl Runner {
             }
             Work::Tests(tests) => {
                 let dir = match tests.package {
-                    "multi-paxos" => self.tree.clone(),
+                    "multi-paxos" | "audit-model" | "paxos-model-restores" => self.tree.clone(),
                     "shard-store" => self.tree.join("examples/shard-store"),
                     package => self.tree.join(package),
                 };

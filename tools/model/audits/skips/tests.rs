@@ -1,8 +1,9 @@
 //! A share of the searches and walks, and the situations that they reach too seldom.
 
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ReplicaId, Slot};
 
 use super::node::Stop;
+use super::rules::{Entry, Instance, Skips, Start};
 use super::*;
 
 const FIRST: ReplicaId = IDS[0];
@@ -75,11 +76,26 @@ fn member_of_the_leaders_build_is_not_replaced_while_it_alone_has_answered() {
 
 #[test]
 fn running_member_is_not_replaced_while_it_alone_has_answered() {
-    let steps = [Step::Run(THIRD), Step::Run(FIRST), Step::Join(Panics), Step::Read(FIRST)];
+    let steps = [Step::Run(THIRD), Step::Run(FIRST), Step::Join(Panics)];
     let world = world_after([Panics, Panics, Correct], &steps);
 
-    let mut world = world.after(&Step::Replace(THIRD)).unwrap_or(world);
-    assert_eq!(world.serves(&[FIRST, SECOND, JOINER]), Ok(false));
+    assert!(world.nodes[&FIRST].rules.panic().is_some());
+    assert!(world.after(&Step::Replace(THIRD)).is_none());
+}
+
+#[test]
+fn skip_is_void_if_its_leader_had_not_read_the_last_build_list() {
+    let own = Instance { client: 1, build: 1 };
+    let [command, list, skip] = [1, 2, 3].map(Slot::new);
+    for (read, expected) in [(command, vec![]), (list, vec![0])] {
+        let mut rules = Skips::new(own, &Start::default());
+        rules.on_chosen(command, None);
+        rules.on_chosen(list, Some(Entry::Builds(vec![own])));
+        let entry = Entry::Skip { slot: command, round: 0, read, positions: vec![0] };
+        rules.on_chosen(skip, Some(entry));
+
+        assert_eq!(rules.begin(command).expect("it is listed").skipped, expected);
+    }
 }
 
 #[test]

@@ -87,12 +87,12 @@ impl Groups {
         let membership = settled(&node).filter(|_| leads(&node))?;
         membership.members().find(|member| member.id == replica && host_of(member) == caller)?;
 
-        membership
-            .changed(Change::Remove(replica))
-            .ok()
-            .filter(|next| !node.drops_needed_member(next))?;
         let listed = self.catalog().entry(group).ok()?.membership.epoch();
         let _permit = self.moves.acquire().await;
+        let next = membership.changed(Change::Remove(replica)).ok()?;
+        if node.drops_needed_member(&next) {
+            return None;
+        }
         reconfigure_from(&node, Change::Remove(replica), Some(listed)).await.ok().map(drop)
     }
 }

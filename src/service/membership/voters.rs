@@ -98,12 +98,18 @@ pub(super) async fn make_change(
     membership: &Membership,
     change: Change,
 ) -> Result<(), OperationError> {
-    if membership.changed(change.clone()).is_ok_and(|next| node.shared().drops_needed_member(&next))
-    {
-        let reason = "only the member that would be removed may have applied a command";
-        return Err(OperationError::Unavailable(reason.to_owned()));
-    }
+    let check_not_needed = || {
+        let next = membership.changed(change.clone());
+        if next.is_ok_and(|next| node.shared().drops_needed_member(&next)) {
+            let reason = "only the member that would be removed may have applied a command";
+            return Err(OperationError::Unavailable(reason.to_owned()));
+        }
+        Ok(())
+    };
+    check_not_needed()?;
     forward::check_groups(state, node, &change).await?;
+    // The leader may have met a panic meanwhile.
+    check_not_needed()?;
 
     let changed = control::reconfigure_from(&node.shared(), change, Some(membership.epoch())).await;
     changed.map(drop).map_err(forward::change_error)

@@ -92,7 +92,7 @@ pub(crate) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Stora
 mod tests {
     use std::io::ErrorKind;
 
-    use super::advice;
+    use super::{advice, corrupt};
 
     #[test]
     fn advice_tells_inodes_from_space_and_mounts_from_permissions() {
@@ -104,5 +104,11 @@ mod tests {
         ] {
             assert!(advice(&kind.into(), || lacks_inodes).contains(expected), "{expected}");
         }
+    }
+
+    #[test]
+    fn damage_names_a_remedy_for_a_node_without_a_majority() {
+        let error = corrupt("manifest", "wrong checksum").to_string();
+        assert!(error.contains("`paxosctl recover`") && error.contains("a backup"), "{error}");
     }
 }

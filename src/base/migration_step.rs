@@ -4,16 +4,21 @@
 //! Like an audit's marker, it closes a session that never existed. Only a release that has the
 //! migration's level can have it in its log.
 
+use core::hash::Hasher as _;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
+use paxos_core::trace::Digest;
 use paxos_core::value::{Batch, Command, CommandKind};
 
 /// The client of steps and of the commands of timers. No node has this id.
 pub(crate) const SCHEDULER: ClientId = ClientId::new(u64::MAX - 1);
 /// The upper bits of the session id, which no remote client may use.
 const PREFIX: u128 = 0xffff_8000 << 96;
+/// The session of the marker at which members compare their results. It is no step.
+const COMPARISON: SessionId = SessionId::new(PREFIX | 1 << 48);
 
 /// The bits of a [`Build`] below those of its platform.
 const PROGRAM_BITS: u32 = 28;
@@ -42,6 +47,14 @@ impl Build {
         Self(platform << PROGRAM_BITS | (program % (1 << PROGRAM_BITS)) as u32)
     }
 
+    /// Identifies a set of builds that differ, as one more build for the first of their platforms.
+    fn of_set(builds: &BTreeSet<u32>) -> Self {
+        let mut digest = Digest::new();
+        builds.iter().for_each(|build| digest.write_u32(*build));
+        let platform = builds.first().map_or(0, |first| first >> PROGRAM_BITS);
+        Self(platform << PROGRAM_BITS | (digest.finish() % (1 << PROGRAM_BITS)) as u32)
+    }
+
     /// Builds for two platforms cannot be compared, and are taken for one release.
     pub(crate) fn differs_from(self, other: Self) -> bool {
         let is_comparable = self.0 >> PROGRAM_BITS == other.0 >> PROGRAM_BITS;
@@ -53,7 +66,7 @@ impl Build {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MigrationStep {
     pub(crate) rows: u16,
-    /// That of the leader.
+    /// That of the leader, or of the set of the members' builds.
     pub(crate) build: Build,
 }
 
@@ -71,8 +84,7 @@ pub(crate) struct ScheduledStep {
     pub(crate) adds_data: bool,
     /// The least time since the last step. `None` while it would stop at the same row.
     pub(crate) delay: Option<Duration>,
-    /// Whether the migration has begun with this build, and is not paused.
-    pub(crate) is_running: bool,
+    pub(crate) is_paused: bool,
     /// Whether commands call the migration's function.
     pub(crate) converts_writes: bool,
     /// That of the migration's last step.
@@ -86,48 +98,107 @@ pub(crate) struct Peer {
     /// The last that it has announced.
     pub(crate) build: Option<Build>,
     pub(crate) is_heard: bool,
+    /// Whether it has a link, and so will soon announce its build.
+    pub(crate) is_linked: bool,
+    /// Whether its release compares results.
+    pub(crate) compares: bool,
+}
+
+/// A question or an answer about the results of a migration's function.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Results {
+    Wanted,
+    /// The member has not hashed them at that slot.
+    Unknown,
+    Hash(u64),
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Decision {
-    Advance,
+    /// Propose a step that names this build.
+    Advance(Build),
     Pause,
+    /// Compare the results of this set of builds.
+    Compare(Build),
     WaitForRollout(ReplicaId),
     WaitForReturn(ReplicaId),
 }
 
 impl ScheduledStep {
-    /// Rule W5.
-    pub(crate) fn decide(&self, peers: &[Peer]) -> Decision {
+    /// Rule W5. `agreed` is a set of builds that was found to give the same results.
+    pub(crate) fn decide(&self, peers: &[Peer], agreed: Option<Build>) -> Decision {
         let builds = peers.iter().filter_map(|peer| peer.build);
         let differing =
             |other| peers.iter().find(|peer| peer.build.is_some_and(|own| own.differs_from(other)));
+        let Some(other) = [self.step.build].into_iter().chain(builds).find_map(differing) else {
+            return self.decide_under(self.step.build, peers);
+        };
+
+        let compares = |peer: &Peer| peer.compares && peer.build != Some(Build::NONE);
+        if !peers.iter().all(|peer| peer.build.is_none() || compares(peer)) {
+            return self.pause_if(self.converts_writes, peers, Decision::WaitForRollout(other.id));
+        }
+        if let Some(unknown) = peers.iter().find(|peer| peer.build.is_none()) {
+            let is_needed = !unknown.is_linked && self.needs_pause_to_wait();
+            return self.pause_if(is_needed, peers, Decision::WaitForReturn(unknown.id));
+        }
+
+        let builds = peers.iter().filter_map(|peer| peer.build).chain([self.step.build]);
+        let set = Build::of_set(&builds.map(|build| build.0).collect());
+        let is_new = set != self.last_build;
+        match self.decide_under(set, peers) {
+            Decision::Advance(_) if is_new && self.converts_writes => Decision::Pause,
+            Decision::Advance(_) if is_new && agreed != Some(set) => Decision::Compare(set),
+            decision => decision,
+        }
+    }
+
+    /// Decides for members that all have this build, or one of this set.
+    fn decide_under(&self, build: Build, peers: &[Peer]) -> Decision {
+        let is_running = !self.last_build.differs_from(build) && !self.is_paused;
+        // A member that is down may be in the middle of its upgrade.
+        let is_unknown =
+            |peer: &&Peer| if peer.is_heard { peer.build.is_none() } else { !is_running };
+        let Some(peer) = peers.iter().find(is_unknown) else { return Decision::Advance(build) };
+
+        let is_needed = !is_running && self.needs_pause_to_wait();
+        self.pause_if(is_needed, peers, Decision::WaitForReturn(peer.id))
+    }
+
+    /// A first step records the migration in the history, even if it only pauses.
+    fn needs_pause_to_wait(&self) -> bool {
+        self.converts_writes || self.last_build == Build::NONE
+    }
+
+    fn pause_if(&self, is_needed: bool, peers: &[Peer], wait: Decision) -> Decision {
         // All members understood the last step, if that had a build.
         let is_understood =
             peers.iter().all(|peer| peer.build.unwrap_or(self.last_build) != Build::NONE);
-        let pause_if =
-            |is_needed: bool, wait| if is_needed && is_understood { Decision::Pause } else { wait };
-        if let Some(peer) = [self.step.build].into_iter().chain(builds).find_map(differing) {
-            return pause_if(self.converts_writes, Decision::WaitForRollout(peer.id));
-        }
-
-        // A member that is down may be in the middle of its upgrade.
-        let is_unknown =
-            |peer: &&Peer| if peer.is_heard { peer.build.is_none() } else { !self.is_running };
-        let Some(peer) = peers.iter().find(is_unknown) else { return Decision::Advance };
-        // A first step records the migration in the history, even if it only pauses.
-        let is_needed = self.converts_writes && !self.is_running || self.last_build == Build::NONE;
-        pause_if(is_needed, Decision::WaitForReturn(peer.id))
+        if is_needed && is_understood { Decision::Pause } else { wait }
     }
+}
+
+fn closing(session: SessionId, slot: Slot) -> Command {
+    Command {
+        kind: CommandKind::CloseSession { session },
+        ..Command::apply(SCHEDULER, RequestNumber::new(slot.number()), Bytes::new())
+    }
+}
+
+/// Returns the marker of a comparison. It must be the only command of its batch.
+pub(crate) fn encode_comparison(slot: Slot) -> Command {
+    closing(COMPARISON, slot)
+}
+
+pub(crate) fn is_comparison(batch: &Batch) -> bool {
+    let marker = CommandKind::CloseSession { session: COMPARISON };
+    matches!(batch.commands(), [Command { client: SCHEDULER, kind, .. }] if *kind == marker)
 }
 
 /// Returns a step's command. It must be the only one of its batch.
 pub(crate) fn encode(step: MigrationStep, slot: Slot) -> Command {
     let session = SessionId::new(PREFIX | u128::from(step.build.0) << 16 | u128::from(step.rows));
-    Command {
-        kind: CommandKind::CloseSession { session },
-        ..Command::apply(SCHEDULER, RequestNumber::new(slot.number()), Bytes::new())
-    }
+    closing(session, slot)
 }
 
 #[inline]
@@ -167,70 +238,88 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_a_member_begins_with_a_pause_if_the_build_has_changed_or_nothing_is_recorded() {
-        let [old, own] = [0x5000_0001, 0x5000_0002].map(Build);
-        let id = ReplicaId::new(2);
-        let decide = |last_build, converts_writes, build| {
-            let step = MigrationStep { rows: 1, build: own };
-            let wanted = ScheduledStep {
-                step,
-                adds_data: true,
-                delay: None,
-                is_running: false,
-                converts_writes,
-                last_build,
-            };
-            wanted.decide(&[Peer { id, build, is_heard: false }])
-        };
-        assert_eq!(decide(old, true, None), Decision::Pause);
-        assert_eq!(decide(Build::NONE, false, Some(own)), Decision::Pause);
-        assert_eq!(decide(own, false, None), Decision::WaitForReturn(id));
-        assert_eq!(
-            decide(Build::NONE, true, None),
-            Decision::WaitForReturn(id),
-            "it may run 0.1.5"
-        );
+    fn marker_of_a_comparison_is_no_step() {
+        let batch = Batch::new(LogClock::default(), vec![encode_comparison(Slot::new(7))]);
+        assert!(is_comparison(&batch));
+        assert_eq!(decode(&batch), None);
     }
 
-    /// **W5** A leader advances a migration only while it knows of no two members with different builds.
-    /// To begin or resume one, it must hear all members.
+    const OWN: Build = Build(0x5000_0001);
+    const FIXED: Build = Build(0x5000_0002);
+    const ID: ReplicaId = ReplicaId::new(2);
+
+    fn wanted(last_build: Build, is_paused: bool, converts_writes: bool) -> ScheduledStep {
+        let step = MigrationStep { rows: 1, build: OWN };
+        ScheduledStep { step, adds_data: true, delay: None, is_paused, converts_writes, last_build }
+    }
+
+    fn peer(build: Option<Build>, is_heard: bool) -> Peer {
+        Peer { id: ID, build, is_heard, is_linked: is_heard, compares: true }
+    }
+
     #[test]
-    fn migration_advances_only_under_one_build() {
-        let [own, fixed, on_arm, fixed_on_arm] =
-            [0x5000_0001, 0x5000_0002, 0x6000_0003, 0x6000_0004].map(Build);
-        let builds =
-            [None, Some(Build::NONE), Some(own), Some(fixed), Some(on_arm), Some(fixed_on_arm)];
-        let id = ReplicaId::new(2);
-        let all =
-            builds.map(|build| [false, true].map(|is_heard| Peer { id, build, is_heard })).concat();
+    fn wait_for_a_member_begins_with_a_pause_if_the_build_has_changed_or_nothing_is_recorded() {
+        let decide = |last_build, converts_writes: bool, build| {
+            let wanted = wanted(last_build, !converts_writes, converts_writes);
+            wanted.decide(&[peer(build, false)], None)
+        };
+        assert_eq!(decide(FIXED, true, None), Decision::Pause);
+        assert_eq!(decide(Build::NONE, false, Some(OWN)), Decision::Pause);
+        assert_eq!(decide(OWN, false, None), Decision::WaitForReturn(ID));
+        assert_eq!(decide(Build::NONE, true, None), Decision::WaitForReturn(ID), "it may be 0.1.5");
+    }
+
+    #[test]
+    fn builds_that_have_agreed_pause_only_when_one_changes() {
+        let peers = [peer(Some(FIXED), true)];
+        let Decision::Compare(set) = wanted(Build::NONE, false, false).decide(&peers, None) else {
+            panic!("the results are not known yet");
+        };
+        let first = wanted(Build::NONE, false, false).decide(&peers, Some(set));
+        assert_eq!(first, Decision::Advance(set));
+
+        let running = wanted(set, false, true);
+        assert_eq!(running.decide(&[peer(Some(FIXED), false)], None), Decision::Advance(set));
+        let restarting = [peer(Some(FIXED), true), peer(None, true)];
+        assert_eq!(running.decide(&restarting, None), Decision::WaitForReturn(ID));
+        assert_eq!(running.decide(&[peer(Some(Build(0x5000_0009)), true)], None), Decision::Pause);
+    }
+
+    /// **W5** A leader advances a migration only while the members have one build, or builds that
+    /// have given the same results for all rows. To begin or resume one, it must hear all members.
+    #[test]
+    fn migration_advances_only_under_one_build_or_equal_results() {
+        let [on_arm, fixed_on_arm] = [0x6000_0003, 0x6000_0004].map(Build);
+        let builds = [Build::NONE, OWN, FIXED, on_arm, fixed_on_arm].map(Some);
+        let mut all = Vec::new();
+        for build in builds.into_iter().chain([None]) {
+            for known in [false, true].map(|is_heard| peer(build, is_heard)) {
+                all.extend([known, Peer { compares: false, ..known }]);
+            }
+        }
         let pairs = all.iter().flat_map(|first| all.iter().map(|second| [*first, *second]));
 
         for (peers, is_running) in pairs.flat_map(|peers| [(peers, false), (peers, true)]) {
-            let step = MigrationStep { rows: 1, build: own };
-            let wanted = ScheduledStep {
-                step,
-                adds_data: true,
-                delay: None,
-                is_running,
-                converts_writes: is_running,
-                last_build: own,
-            };
+            let wanted = wanted(OWN, !is_running, is_running);
             let has = |build| peers.iter().any(|peer| peer.build == Some(build));
-            let is_mixed = has(Build::NONE) || has(fixed) || has(on_arm) && has(fixed_on_arm);
-            let are_announced = peers.iter().all(|peer| peer.build.is_some());
-            let are_heard = peers.iter().all(|peer| peer.is_heard);
+            let is_mixed = has(Build::NONE) || has(FIXED) || has(on_arm) && has(fixed_on_arm);
+            let are_known = peers.iter().all(|peer| peer.build.is_some() && peer.is_heard);
+            let can_compare = !has(Build::NONE) && peers.iter().all(|peer| peer.compares);
 
-            match wanted.decide(&peers) {
-                Decision::Advance => {
-                    assert!(!is_mixed && (is_running || are_announced && are_heard), "{peers:?}");
+            match wanted.decide(&peers, None) {
+                Decision::Advance(build) => {
+                    assert!(build == OWN && !is_mixed && (is_running || are_known), "{peers:?}");
+                }
+                Decision::Compare(set) => {
+                    assert!(is_mixed && are_known && can_compare && !is_running, "{peers:?}");
+                    assert_eq!(wanted.decide(&peers, Some(set)), Decision::Advance(set));
+                    assert_eq!(wanted.decide(&peers, Some(FIXED)), Decision::Compare(set));
                 }
                 Decision::Pause => {
                     assert!(is_mixed && is_running && !has(Build::NONE), "{peers:?}");
                 }
-                Decision::WaitForRollout(_) => assert!(is_mixed, "{peers:?}"),
-                Decision::WaitForReturn(_) => {
-                    assert!(!are_announced || !are_heard && !is_running, "{peers:?}");
-                }
+                Decision::WaitForRollout(_) => assert!(is_mixed && !can_compare, "{peers:?}"),
+                Decision::WaitForReturn(_) => assert!(!are_known, "{peers:?}"),
             }
         }
     }

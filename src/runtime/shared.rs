@@ -5,13 +5,14 @@
 
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::config::Config;
-use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::ids::{Epoch, Incarnation, ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
@@ -35,6 +36,7 @@ use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus, Pu
 use crate::types::capacity::Shortage;
 use crate::types::error::{ClientError, ReconfigureError, Rejection, StopReason, TransferError};
 use crate::types::machine::StateMachine;
+use crate::types::machine::founding::Founding;
 use crate::types::machine::migrations::Migrations;
 #[cfg(feature = "ctl")]
 use crate::types::metrics::sources::Sources;
@@ -44,6 +46,7 @@ use crate::types::options::NodeOptions;
 const STATE_INCOMPLETE: &str = "state_incomplete";
 /// The problem of a replica whose peer may not discard its state for a copy. Rule N15.
 pub(crate) const COPY_NEEDS_QUORUM: &str = "copy_needs_quorum";
+pub(crate) const LINKS_KEPT: usize = 32;
 
 /// The node's shutdown mode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -114,6 +117,12 @@ pub(crate) struct Shared {
     pub(crate) fields_ignored: AtomicU64,
     /// Holds the commands of a new cluster until it has its first level.
     pub(crate) level_hold: Hold,
+    /// Present if the state machine records that level.
+    pub(crate) founding: OnceLock<Founding>,
+    /// Whether a client has ever given this node a command for the state machine.
+    pub(crate) has_taken_commands: AtomicBool,
+    /// In group 0, the first [`LINKS_KEPT`] incarnations of peers that have ever had a link.
+    pub(crate) links_so_far: Mutex<BTreeSet<u64>>,
     /// Whether the state machine is a host's catalog, whose library level rises with its own.
     pub(crate) is_catalog: AtomicBool,
     /// Present if the node takes part in audits.
@@ -200,6 +209,9 @@ impl Shared {
             checker: OnceLock::new(),
             fields_ignored: AtomicU64::new(0),
             level_hold: Hold::default(),
+            founding: OnceLock::new(),
+            has_taken_commands: AtomicBool::new(false),
+            links_so_far: Mutex::default(),
             is_catalog: AtomicBool::new(false),
             audit: OnceLock::new(),
             skips: OnceLock::new(),
@@ -310,6 +322,13 @@ impl Shared {
 
     pub(crate) fn migrations(&self) -> Option<Arc<dyn Migrations>> {
         self.migrations.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn note_link(&self, incarnation: Incarnation) {
+        let mut links = self.links_so_far.lock().unwrap_or_else(PoisonError::into_inner);
+        if links.len() < LINKS_KEPT {
+            links.insert(incarnation.bits());
+        }
     }
 
     pub(crate) fn set_migrations(&self, migrations: Option<Arc<dyn Migrations>>) {

@@ -5,6 +5,7 @@
 
 use std::io::{self, ErrorKind};
 
+use paxos_core::ids::Slot;
 use paxos_env::fs;
 
 use super::database::{Database, End};
@@ -39,14 +40,20 @@ pub(super) fn check_at_startup(
 
     // A missing migration explains why rows do not fit, so it is named first.
     let history = History::check(schema, &state)?;
-    if !tables.is_empty() {
-        history.check_has_retired(level_in(&levels))?;
+    // Blank tables show no history: it is still in the log, or arrives with a copy.
+    let has_past = state.slot > Slot::ZERO;
+    if has_past {
+        if !tables.is_empty() {
+            history.check_has_retired(level_in(&levels))?;
+        }
+        check_none_is_dropped(schema, &levels, &history)?;
     }
-    check_none_is_dropped(schema, &levels, &history)?;
 
     check_rows(schema, &state, database.fingerprints())?;
-    check_not_renamed(&tables, &schema.table_names(), &state)?;
-    check_levels_are_new(schema, &levels, &history)?;
+    warn_if_renamed(&tables, &schema.table_names(), &state);
+    if has_past {
+        check_levels_are_new(schema, &levels, &history)?;
+    }
     unique::check_releases_agree(schema, &levels, level_in(&levels), &tables)?;
     let indexes = index_build::verified(schema, &state)?;
     unique::check_functions_agree(schema, &levels, &state.summary.indexes, &indexes)?;
@@ -125,12 +132,19 @@ pub(super) fn check_copy(
 ) -> io::Result<()> {
     let history = History::check(schema, state)?;
     if let Some(level) = level {
-        history.check_at_level(level)?;
+        history.check_at_level(dir, level)?;
         // A peer's copy may be from between a raise and the first step.
         if dir.awaits_start() || !dir.is_managed() {
             history.check_not_renamed(level)?;
         }
         warn_of_gaps(dir, schema, &history, level);
+        if let Err(doubt) = history.check_has_retired(level)
+            && history.has_rows
+        {
+            let cause = format!("unless this group was created after that release, {doubt}");
+            let remedy = "if it was created later, raise the group's level";
+            dir.report_problem(Problem::warning(RELEASE_SKIPPED, cause, remedy));
+        }
     }
 
     let tables = schema.check_summary(&state.summary)?;
@@ -150,18 +164,18 @@ fn check_table(table: &Declared, state: &State, rows: u64, keys: u64) -> io::Res
     Ok(())
 }
 
-/// Refuses a start that both gives up a table with rows and adds an empty one.
-fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Result<()> {
+/// Warns of a start that both gives up a table with rows and adds an empty one. A node that has
+/// missed a release does that too.
+fn warn_if_renamed(earlier: &[&str], names: &[&str], state: &State) {
     let has_rows = |name: &str| state.summary.tables.contains_key(name);
     let removed = earlier.iter().copied().find(|name| !names.contains(name) && has_rows(name));
     let added = names.iter().copied().find(|name| !earlier.contains(name) && !has_rows(name));
-    let Some((removed, added)) = removed.zip(added) else { return Ok(()) };
-
-    Err(unsupported(format!(
-        "this release drops the table {removed:?}, which has rows, and adds the empty table \
-         {added:?}; if it was renamed, restore its name, because the rows do not move; otherwise \
-         keep {removed:?} in `TableApp::TABLES`, and drop it in a later release"
-    )))
+    if let Some((removed, added)) = removed.zip(added) {
+        tracing::warn!(
+            "this release drops the table {removed:?}, which has rows, and adds the empty table \
+             {added:?}; if it was renamed, restore its name, because the rows do not move"
+        );
+    }
 }
 
 /// Lists the release's level, if that is above 0, and then its migrations and unique indexes.
@@ -197,7 +211,7 @@ fn check_none_is_dropped(schema: &Schema, earlier: &str, history: &History<'_>) 
         let is_kept = schema.migrations.iter().any(|known| known.migration.name() == name);
         let is_needed =
             history.has_rows || schema.retired.iter().any(|known| known.migration.name() == name);
-        if is_needed && level <= schema.level && !is_kept && !history.includes(&name) {
+        if is_needed && level <= schema.level && !is_kept && !history.covers(&name, level) {
             return Err(unsupported(format!(
                 "the data has not had the migration {name:?} of the previous release, which this one \
                  drops; {}; to withdraw it instead, first roll back to a release below its level",

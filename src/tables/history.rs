@@ -12,12 +12,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::database::End;
+use super::founding::{self, FOUNDED};
 use super::migration::DeclaredMigration;
 use super::progress::{NOTE, PROGRESS, Phase, Progress};
 use super::rows::Summary;
-use super::schema::{AnyTable as _, Schema, unsupported};
+use super::schema::{Schema, unsupported};
 use super::state::State;
 use super::transaction::Transaction;
+use crate::service::StateDir;
 
 /// Precedes a migration's name in that of the note with its [`Identity`].
 const IDENTITY: &str = "paxos:migration:";
@@ -64,6 +66,8 @@ struct Entry {
 pub(super) struct History<'a> {
     schema: &'a Schema,
     entries: BTreeMap<String, Entry>,
+    /// The level up to which the data has never needed a migration, if that is recorded.
+    founded: Option<u32>,
     /// Whether any of the app's tables has rows.
     pub(super) has_rows: bool,
 }
@@ -118,25 +122,38 @@ impl<'a> History<'a> {
     fn read(schema: &'a Schema, state: &State) -> io::Result<Self> {
         let table = schema.find(PROGRESS)?;
         let mut entries = BTreeMap::<String, Entry>::new();
+        let mut founded = None;
         let mut scan = state.scan(table.bounds());
         while let Some((key, row)) = scan.next(End::Front)? {
             let name: String = table.decode_key(&key)?;
-            let Progress { phase, cursor, .. } = table.decode::<Progress>(&row, false)?;
-            if let Some(name) = name.strip_prefix(IDENTITY) {
-                let identity = postcard::from_bytes(&cursor.unwrap_or_default()).ok();
+            let progress = table.decode::<Progress>(&row, false)?;
+            if name == FOUNDED {
+                founded = founding::level_in(&progress);
+            } else if let Some(name) = name.strip_prefix(IDENTITY) {
+                let identity = postcard::from_bytes(&progress.cursor.unwrap_or_default()).ok();
                 entries.entry(name.to_owned()).or_default().identity = identity;
             } else if !name.starts_with(NOTE) {
-                entries.entry(name).or_default().phase = Some(phase);
+                entries.entry(name).or_default().phase = Some(progress.phase);
             }
         }
 
-        Ok(Self { entries, ..Self::unread(schema, &state.summary) })
+        Ok(Self { entries, founded, ..Self::unread(schema, &state.summary) })
     }
 
     /// Returns what is known before any row is read.
     pub(super) fn unread(schema: &'a Schema, summary: &Summary) -> Self {
-        let has_rows = summary.totals().rows > summary.totals_of(PROGRESS.name()).rows;
-        Self { schema, entries: BTreeMap::new(), has_rows }
+        Self { schema, entries: BTreeMap::new(), founded: None, has_rows: summary.has_app_rows() }
+    }
+
+    /// Returns whether the data has had a migration, or was founded after it.
+    pub(super) fn covers(&self, name: &str, level: u32) -> bool {
+        self.includes(name) || self.founded.is_some_and(|founded| founded >= level)
+    }
+
+    /// Returns whether an earlier release may have created the group at level 0 under a `Retired`,
+    /// because a founder was down. Such data looks like a backup from before the migration.
+    pub(super) fn is_unrecorded(&self, dir: &StateDir, level: u32) -> bool {
+        dir.is_of_created_group() && level == 0 && self.founded.is_none() && self.entries.is_empty()
     }
 
     pub(super) fn includes(&self, name: &str) -> bool {
@@ -169,6 +186,10 @@ impl<'a> History<'a> {
 
     fn check_can_begin(&self, declared: &DeclaredMigration, state: &State) -> io::Result<()> {
         let name = declared.migration.name();
+        if self.founded.is_some_and(|founded| founded >= declared.level) {
+            return Ok(());
+        }
+
         let is_as_late =
             |entry: &Entry| entry.identity.as_ref().is_some_and(|had| had.level >= declared.level);
         if !self.includes(name)
@@ -193,7 +214,7 @@ impl<'a> History<'a> {
     pub(super) fn check_has_retired(&self, level: u32) -> io::Result<()> {
         for declared in self.schema.retired.iter().filter(|declared| declared.level > level) {
             let name = declared.migration.name();
-            if !self.includes(name) {
+            if !self.covers(name, declared.level) {
                 return Err(unsupported(format!(
                     "the data has not had the migration {name:?} of level {}, which this release has retired; {}",
                     declared.level,
@@ -205,8 +226,10 @@ impl<'a> History<'a> {
     }
 
     /// Makes the checks that need the data's exact level.
-    pub(super) fn check_at_level(&self, level: u32) -> io::Result<()> {
-        self.check_has_retired(level)?;
+    pub(super) fn check_at_level(&self, dir: &StateDir, level: u32) -> io::Result<()> {
+        if !self.is_unrecorded(dir, level) {
+            self.check_has_retired(level)?;
+        }
         let later = self.schema.migrations.iter().filter(|declared| declared.level > level);
         match later.map(|declared| declared.migration.name()).find(|name| self.includes(name)) {
             Some(name) => Err(name_is_taken(name, &format!("at level {level} or below"))),
@@ -219,7 +242,8 @@ impl<'a> History<'a> {
         let is_idle = self.entries.values().all(|entry| entry.phase == Some(Phase::Ended));
         let other = self.unlisted().find(|name| is_idle && self.entries[*name].identity.is_none());
         let mut allowed = self.schema.migrations.iter().filter(|declared| declared.level <= level);
-        let missing = allowed.find(|declared| !self.includes(declared.migration.name()));
+        let missing =
+            allowed.find(|declared| !self.covers(declared.migration.name(), declared.level));
         let Some((declared, other)) = missing.zip(other) else { return Ok(()) };
 
         let name = declared.migration.name();
@@ -230,8 +254,8 @@ impl<'a> History<'a> {
     }
 
     /// Refuses to raise data of this level, if its history contradicts the release.
-    pub(super) fn check_raise(&self, from: u32) -> io::Result<()> {
-        if self.has_rows { self.check_at_level(from) } else { Ok(()) }
+    pub(super) fn check_raise(&self, dir: &StateDir, from: u32) -> io::Result<()> {
+        if self.has_rows { self.check_at_level(dir, from) } else { Ok(()) }
     }
 
     /// Returns whether going from one level to another passes over one of which the release says nothing.

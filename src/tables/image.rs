@@ -101,6 +101,7 @@ impl Exporter {
 /// Fills a new database from an image, if this release can read every value. Its methods block on the disk.
 pub(super) struct Importer {
     database: Database,
+    dir: StateDir,
     schema: Arc<Schema>,
     /// The level of the image, if it is known.
     level: Option<u32>,
@@ -123,10 +124,11 @@ impl Importer {
         Ok(())
     }
 
-    pub(super) fn new(database: Database, schema: Arc<Schema>, level: Option<u32>) -> Self {
+    pub(super) fn new(database: Database, store: &Store, level: Option<u32>) -> Self {
         Self {
             database,
-            schema,
+            dir: store.dir.clone(),
+            schema: Arc::clone(&store.schema),
             level,
             rest: BytesMut::new(),
             summary: None,
@@ -142,11 +144,7 @@ impl Importer {
         while let Some((key, row)) = take_record(&mut self.rest) {
             if self.summary.is_none() {
                 let summary = postcard::from_bytes(&row.value).map_err(|_| invalid())?;
-                // A missing migration explains why rows do not fit, so it is named first.
-                if let Some(level) = self.level {
-                    History::unread(&self.schema, &summary).check_has_retired(level)?;
-                }
-                self.schema.check_summary(&summary)?;
+                self.check_summary(&summary)?;
                 self.summary = Some(summary);
             } else if key.len() >= PREFIX_BYTES && key[0] == ROW {
                 self.schema.check_value(&key, &row)?;
@@ -159,6 +157,19 @@ impl Importer {
 
         let Some(summary) = &self.summary else { return Ok(()) };
         self.database.write(&changes, Slot::ZERO, summary, Durability::None)
+    }
+
+    /// A missing migration explains why rows do not fit, so it is named first.
+    fn check_summary(&self, summary: &Summary) -> io::Result<()> {
+        let fits = self.schema.check_summary(summary).map(drop);
+        let history = History::unread(&self.schema, summary);
+        // Only the rows tell whether the check applies to this level.
+        let is_in_doubt = |level| history.is_unrecorded(&self.dir, level);
+        match self.level {
+            Some(level) if fits.is_err() || !is_in_doubt(level) => history.check_has_retired(level),
+            Some(_) | None => Ok(()),
+        }
+        .and(fits)
     }
 
     /// Returns the database, if it has all rows.

@@ -12,6 +12,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::{LogClock, Slot};
@@ -29,7 +30,7 @@ use super::scrub::Scrubber;
 use super::store::Store;
 use super::transaction::Transaction;
 use super::view::View;
-use super::{TableApp, inspect};
+use super::{TableApp, founding, inspect};
 use crate::app::inspect::cpu_time;
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
@@ -40,6 +41,7 @@ use crate::types::codec::program::program;
 use crate::types::codec::{CodecError, cbor};
 use crate::types::error::{Rejection, catching};
 use crate::types::machine::files::StateFiles;
+use crate::types::machine::founding::Founding;
 use crate::types::machine::migrations::Migrations;
 use crate::types::machine::{
     AnswerQueries, Batch, CommandSpans, MigrationStatus, SnapshotError, SnapshotStream,
@@ -59,6 +61,8 @@ pub struct Tables<A> {
     pacing: Option<Pacing>,
     /// The level of the image that is restored next, if it is known.
     image_level: Option<u32>,
+    /// The founding entries of the next batch.
+    foundings: Vec<Bytes>,
     queries: QueryHandler<View>,
     readers: Readers,
     app: PhantomData<fn() -> A>,
@@ -101,6 +105,7 @@ impl<A: TableApp> Tables<A> {
             audited: audited.into(),
             pacing,
             image_level: None,
+            foundings: Vec::new(),
             queries,
             readers: Readers::new(),
             app: PhantomData,
@@ -170,11 +175,15 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
+        let foundings = core::mem::take(&mut self.foundings);
         // The apply task sees that the slot waits, and expects no replies.
         let Some(plan) = self.audited.begin(slot) else { return Vec::new() };
         let collision = self.pacing.as_ref().and_then(Pacing::collision);
         let spans = CommandSpans::current();
         let apply = move |tx: &mut Transaction, cx: &Context| {
+            for entry in &foundings {
+                A::found(tx, cx, entry);
+            }
             tx.collision.clone_from(&collision);
             tx.plan = Some(plan.clone());
             let run = |(index, command)| {
@@ -213,6 +222,20 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
         Some(Arc::new(MigrationAccess::new(&self.store, self.pacing.as_ref()?.build)))
+    }
+
+    fn founding(&self) -> Option<Founding> {
+        let schema = &self.store.schema;
+        Some(Founding {
+            entry: founding::entry(schema),
+            retired_level: schema.retired.last().map_or(0, |retired| retired.level),
+            is_blank: self.applied() == Slot::ZERO,
+        })
+    }
+
+    fn expect_founding(&mut self, entries: Vec<Bytes>) -> bool {
+        self.foundings = entries;
+        true
     }
 
     fn expect_image_at(&mut self, level: u32) {

@@ -2,13 +2,17 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use paxos_core::ids::Slot;
 
 use super::history::History;
 use super::progress::Phase;
+use super::results;
 use super::store::Store;
 use super::trial::Trial;
-use crate::base::migration_step::Build;
+use crate::base::blocking::spawn_blocking;
+use crate::base::migration_step::{Build, Results};
 use crate::types::error::panic_message;
 use crate::types::machine::migrations::{Migrations, OnProgress, TrialReport};
 
@@ -18,11 +22,19 @@ pub(super) struct MigrationAccess {
     build: Build,
     /// Held during a trial.
     trial: Mutex<()>,
+    hashing: Arc<Mutex<Hashing>>,
+}
+
+/// The slot of the last comparison of results, and its outcome once that is known.
+type Hashing = (Slot, Option<Results>);
+
+fn lock(hashing: &Mutex<Hashing>) -> MutexGuard<'_, Hashing> {
+    hashing.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl MigrationAccess {
     pub(super) fn new(store: &Arc<Store>, build: Build) -> Self {
-        Self { store: Arc::downgrade(store), build, trial: Mutex::new(()) }
+        Self { store: Arc::downgrade(store), build, trial: Mutex::new(()), hashing: Arc::default() }
     }
 
     fn store(&self) -> io::Result<Arc<Store>> {
@@ -58,8 +70,31 @@ impl Migrations for MigrationAccess {
     }
 
     fn check_raise(&self) -> io::Result<()> {
-        let view = self.store()?.view();
-        History::check(&view.schema, &view.state)?.check_raise(view.level)
+        let store = self.store()?;
+        let view = store.view();
+        History::check(&view.schema, &view.state)?.check_raise(&store.dir, view.level)
+    }
+
+    fn begin_results(&self, slot: Slot) {
+        let Ok(store) = self.store() else { return };
+        let view = store.view();
+        let hashing = Arc::clone(&self.hashing);
+        *lock(&hashing) = (slot, None);
+
+        drop(spawn_blocking(move || {
+            let is_wanted = || lock(&hashing).0 == slot;
+            // A view unwinds when it fails.
+            let hash = catch_unwind(AssertUnwindSafe(|| results::hash(&view, is_wanted)));
+            let mut current = lock(&hashing);
+            if current.0 == slot {
+                current.1 = Some(hash.ok().flatten().map_or(Results::Unknown, Results::Hash));
+            }
+        }));
+    }
+
+    fn results(&self, slot: Slot) -> Option<Results> {
+        let (current, results) = *lock(&self.hashing);
+        if current == slot { results } else { Some(Results::Unknown) }
     }
 
     fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {

@@ -14,6 +14,7 @@ mod duplicates;
 mod file;
 mod fingerprint;
 mod flush;
+mod founding;
 mod history;
 mod image;
 mod index;
@@ -36,6 +37,7 @@ pub(crate) mod progress;
 mod ranges;
 mod reads;
 mod restore;
+mod results;
 mod rows;
 mod saved;
 mod schema;
@@ -210,6 +212,12 @@ pub trait TableApp: 'static {
     #[doc(hidden)]
     fn migrations() -> Vec<&'static dyn Migration> {
         Self::MIGRATIONS.to_vec()
+    }
+
+    /// Lets the simulator record a founding entry.
+    #[doc(hidden)]
+    fn found(tx: &mut Transaction, _cx: &Context, entry: &[u8]) {
+        tx.found(entry);
     }
 
     /// Lets the simulator record each step.

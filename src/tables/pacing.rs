@@ -177,7 +177,7 @@ impl Pacing {
             adds_data: progress.phase == Phase::Visiting,
             delay: self.delay(view, declared, &progress),
             last_build,
-            is_running: !last_build.differs_from(self.build) && !progress.is_paused,
+            is_paused: progress.is_paused,
             converts_writes: declared.target.is_some() && progress.repeats_writes(),
         };
         let obstacle = self.blocked.as_ref().map(|blocked| blocked.obstacle.cause.clone());

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::key::{AsKey, Key};
 use super::migration::{DeclaredMigration, Migration};
-use super::rows::PREFIX_BYTES;
-use super::schema::{Declared, Table, Value};
+use super::rows::{PREFIX_BYTES, Summary};
+use super::schema::{AnyTable as _, Declared, Table, Value};
 use super::view::View;
 
 /// The progress of each migration that has begun, by its name, and the library's notes.
@@ -53,7 +53,11 @@ pub(crate) struct Progress {
 impl Progress {
     /// Returns a note, which release 0.1.5 takes for a migration that has ended.
     pub(super) fn note(content: Vec<u8>) -> Self {
-        Self { phase: Phase::Ended, cursor: Some(content), ..Self::default() }
+        Self { cursor: Some(content), ..Self::ended() }
+    }
+
+    pub(super) fn ended() -> Self {
+        Self { phase: Phase::Ended, ..Self::default() }
     }
 
     pub(super) fn has_migrated(&self) -> bool {
@@ -94,6 +98,13 @@ impl Step {
             Ok(position) => position < self.current,
             Err(position) => position < self.keys.len() || self.is_last,
         }
+    }
+}
+
+impl Summary {
+    /// Returns whether any of the app's own tables has rows.
+    pub(super) fn has_app_rows(&self) -> bool {
+        self.totals().rows > self.totals_of(PROGRESS.name()).rows
     }
 }
 
@@ -139,7 +150,11 @@ impl View {
     }
 
     pub(super) fn progress(&self, migration: &dyn Migration) -> Progress {
-        self.get(PROGRESS, migration.name()).unwrap_or_default()
+        self.get(PROGRESS, migration.name()).unwrap_or_else(|| {
+            let (level, ..) = migration.declare();
+            let is_needless = self.founded_level().is_some_and(|founded| founded >= level);
+            if is_needless { Progress::ended() } else { Progress::default() }
+        })
     }
 
     /// Fails if the table's rows have been moved away, or have not all arrived.

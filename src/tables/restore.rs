@@ -85,7 +85,7 @@ pub(super) async fn restore(
     Importer::strip_format(&mut start)?;
     let creator = Arc::clone(&store);
     let database = spawn_blocking(move || creator.create()).await??;
-    let mut importer = Importer::new(database, Arc::clone(&store.schema), level);
+    let mut importer = Importer::new(database, &store, level);
 
     // The next chunks arrive while the last ones are written.
     let mut chunks = vec![start];

@@ -188,7 +188,7 @@ impl Transaction {
         }
     }
 
-    fn next_keys(&self, table: &Declared, progress: &Progress, rows: u16) -> Vec<Bytes> {
+    pub(super) fn next_keys(&self, table: &Declared, progress: &Progress, rows: u16) -> Vec<Bytes> {
         let (mut start, end) = table.bounds();
         if let Some(cursor) = &progress.cursor {
             start = Bound::Excluded([&table.prefix, &cursor[..]].concat().into());
@@ -199,7 +199,7 @@ impl Transaction {
         keys.take(rows.into()).collect()
     }
 
-    fn visit(&mut self, declared: DeclaredMigration, key: &[u8]) {
+    pub(super) fn visit(&mut self, declared: DeclaredMigration, key: &[u8]) {
         // The visit of an earlier row may have removed this one.
         let Some(row) = self.or_unwind(self.state.row(key)) else { return };
         if declared.target.is_some() {
@@ -238,7 +238,12 @@ impl Transaction {
         }
     }
 
-    fn convert(&self, declared: DeclaredMigration, key: &[u8], row: &Row) -> Option<NewRow> {
+    pub(super) fn convert(
+        &self,
+        declared: DeclaredMigration,
+        key: &[u8],
+        row: &Row,
+    ) -> Option<NewRow> {
         let row = self.or_unwind(self.schema.tables[declared.source].decode_for_command(key, row));
         self.or_refuse(declared.migration.convert(&self.schema.tables[declared.target?], row))
     }

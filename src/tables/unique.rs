@@ -174,7 +174,7 @@ pub(super) fn check_releases_agree(
                 "this release and the previous one differ in whether the index {index:?} is unique, \
                  so their replicas would diverge; begin that with `unique_from`, or end it with \
                  `until`, and give it and `TableApp::LEVEL` a level above {level}; if only this node \
-                 has run the previous release, replace the node"
+                 has run the previous release, first roll that back"
             )));
         }
     }

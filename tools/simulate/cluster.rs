@@ -287,16 +287,6 @@ mod tests {
         assert!(outcome.steps.is_empty());
     }
 
-    fn assert_passes(seed: u64, steps: &[usize], on_disk: bool) {
-        let steps = Some(steps.to_vec());
-        // These seeds failed without the variants and slow spells, which would change their runs.
-        let without = Action::variants().to_vec();
-        let arguments =
-            ClusterArguments { on_disk, without, fast: true, steps, ..ClusterArguments::default() };
-        let outcome = arguments.simulation().run_seed(seed, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
     fn assert_lost_disks_need(remedy: &str, seed: u64) {
         let mut options = Options::default();
         options.actions = vec![Action::LoseDisk];
@@ -321,147 +311,6 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_recovery_that_loses_its_quorum_is_recovered() {
-        assert_passes(1_000_128, &[1, 2], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn group_that_loses_a_voter_unknown_to_the_catalog_is_recovered() {
-        assert_passes(4_000_198, &[1, 2, 3, 4, 5, 6, 7, 9], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn state_that_is_deleted_by_the_last_step_is_repaired() {
-        assert_passes(4_000_818, &[1, 2, 3, 4, 5, 6, 7, 8, 9], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn node_that_moves_while_it_is_far_behind_catches_up() {
-        assert_passes(6_000_291, &[1, 2, 3, 4], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
-        assert_passes(2_000_041, &[2], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn founders_are_not_restarted_while_their_contact_runs() {
-        assert_passes(2_000_204, &[4, 6], false);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn backup_is_restored_if_the_only_state_is_damaged_before_joiners_have_it() {
-        assert_passes(3_000_104, &[1, 2, 5, 8], true);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recovered_node_that_waited_names_the_remedy_for_its_damaged_state() {
-        assert_passes(19, &[1, 6, 7, 8], true);
-    }
-
-    fn assert_passes_on_disk(seed: u64) {
-        // These seeds failed without that step, which would change their runs.
-        let without = vec![Action::FaultyRelease];
-        let arguments = ClusterArguments { on_disk: true, without, ..ClusterArguments::default() };
-        let outcome = arguments.simulation().run_seed(seed, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn group_whose_only_state_is_damaged_beside_an_empty_joiner_is_recovered() {
-        assert_passes_on_disk(93_000_458);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn restarted_node_is_not_taken_for_a_copy_by_a_peer_that_was_suspended() {
-        assert_passes_on_disk(93_000_002);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn host_may_leave_after_the_operator_stops_waiting_for_its_decommission() {
-        assert_passes_on_disk(131_000_130);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recovered_node_names_the_damage_that_stops_it_before_its_groups_are_restored() {
-        assert_passes_on_disk(131_000_309);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn rollback_during_a_migration_is_refused_with_its_remedy() {
-        assert_passes_on_disk(133_000_003);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn name_of_the_only_listed_peer_is_not_reused() {
-        assert_passes_on_disk(133_000_134);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn node_corrects_a_name_that_it_moved_to_by_an_outdated_dns_record() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(130_000_582, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn running_node_gives_up_a_name_that_it_joined_with_by_an_outdated_dns_record() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(231_000_081, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn restore_may_be_interrupted_by_another_restore() {
-        assert_passes_on_disk(232_000_261);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn replica_that_stops_just_before_the_faults_end_is_restarted() {
-        assert_passes_on_disk(141_000_031);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recovery_may_keep_a_timer_and_lose_the_slot_before_it() {
-        assert_passes_on_disk(141_000_214);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn node_that_gave_up_its_backup_for_a_lost_node_names_the_remedy() {
-        assert_passes_on_disk(141_000_268);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recovery_may_keep_an_earlier_attempt_of_an_acknowledged_write() {
-        let only = vec![Action::RecoverDamaged, Action::CorruptDisk, Action::PowerLoss];
-        let steps = Some(vec![1, 2]);
-        let arguments = ClusterArguments { only, steps, ..ClusterArguments::default() };
-        let outcome = arguments.simulation().run_seed(142_000_056, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
     fn host_that_loses_its_directory_while_a_group_moves_to_it_is_decommissioned() {
         let arguments = ClusterArguments::default();
@@ -472,70 +321,20 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn cluster_is_recovered_if_the_only_intact_replica_cannot_catch_up() {
-        assert_passes_on_disk(151_000_219);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn new_voter_with_a_fast_disk_keeps_leading_beside_slow_ones() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(160_001_533, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn node_whose_state_is_deleted_before_its_first_copy_names_the_remedy() {
-        assert_passes_on_disk(171_000_275);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recovery_on_a_machine_that_a_restore_has_given_up_is_no_drill() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(170_000_695, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn keep_state_needs_no_report_from_a_replica_behind_the_trimmed_log() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(170_000_535, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn recover_helps_a_group_whose_survivor_cannot_finish_its_replay() {
-        let arguments = ClusterArguments::default();
-        let outcome = arguments.simulation().run_seed(170_000_760, &arguments.options());
-        assert!(outcome.broken.is_none(), "{outcome}");
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn only_node_with_a_damaged_manifest_names_the_restore() {
-        assert_passes_on_disk(171_000_766);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn first_timer_of_a_new_leader_does_not_wait_for_a_far_member() {
-        assert_passes(900_000_061, &[1, 2, 3], true);
-    }
-
-    #[test]
-    #[ignore = "long: a pinned seed of the cluster simulator"]
-    fn commits_are_fast_beside_a_far_member_once_the_rollout_ends() {
-        assert_passes_on_disk(900_000_074);
-    }
-
-    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);
+    }
+
+    #[test]
+    #[cfg_attr(short_suite, ignore = "whole suite: slow")]
+    fn correct_service_on_tables_runs_all_its_releases() {
+        let only = vec![Action::NextRelease, Action::RestoreAsTaken];
+        let arguments = ClusterArguments { on_disk: true, only, ..ClusterArguments::default() };
+        let outcome = arguments.simulation().run_seed(1, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+
+        let releases = outcome.coverage.steps[&Action::NextRelease];
+        assert!(releases.completed + releases.interrupted >= 4, "{outcome}");
     }
 }

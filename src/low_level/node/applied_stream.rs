@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::stream::{self, Stream};
 use paxos_core::ids::Slot;
-use paxos_core::value::{CommandKind, Value};
+use paxos_core::value::Value;
 use tokio::sync::{oneshot, watch};
 
 use crate::runtime::mailbox::{Control, Page, PageRequest};
@@ -22,7 +22,7 @@ use crate::runtime::wire::replay;
 use crate::types::codec::CommandCodec;
 use crate::types::error::StreamEnd;
 use crate::types::machine::Batch;
-use crate::types::machine::catalog;
+use crate::types::machine::founding;
 
 /// The contents of an applied slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -154,12 +154,8 @@ impl<C: 'static> AppliedStream<C> {
             return Ok(AppliedSlot::Skipped(slot));
         };
 
-        let is_for_machine = |kind| {
-            matches!(kind, CommandKind::Apply | CommandKind::InSession { .. })
-                && kind != catalog::ENTRY
-        };
         let applied = batch.commands().iter().enumerate().filter(|(position, command)| {
-            is_for_machine(command.kind) && omitted.binary_search(position).is_err()
+            founding::is_for_machine(command.kind) && omitted.binary_search(position).is_err()
         });
         let mut commands = Vec::new();
         for (_, command) in applied {

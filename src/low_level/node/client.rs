@@ -28,7 +28,7 @@ use crate::runtime::wire::payload::{self, Payload};
 use crate::types::codec::{CommandCodec, short_lived};
 use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::types::machine::StateMachine;
-use crate::types::machine::catalog;
+use crate::types::machine::founding;
 use crate::types::machine::spans::caller_span;
 use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 
@@ -293,7 +293,7 @@ impl<M: StateMachine> Client<M> {
             None => SessionTag::Single,
             Some(SessionRequest { session, request, acknowledged_below }) => {
                 let kind = CommandKind::InSession { session, request };
-                if kind == catalog::ENTRY {
+                if !founding::is_for_machine(kind) {
                     return Err(ClientError::Rejected(Rejection::SessionUnknown));
                 }
                 SessionTag::Explicit(kind, acknowledged_below)
@@ -312,11 +312,15 @@ impl<M: StateMachine> Client<M> {
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
 
-    /// Sends one attempt of an entry for the catalog of groups, and waits until it is applied here.
+    /// Sends one attempt of an entry of the library's own, and waits until it is applied here.
     #[cfg(feature = "service")]
-    pub(crate) async fn change_catalog(&self, entry: Bytes) -> Result<Slot, ClientError> {
+    pub(crate) async fn execute_entry(
+        &self,
+        kind: CommandKind,
+        entry: Bytes,
+    ) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let tag = SessionTag::Explicit(catalog::ENTRY, RequestNumber::default());
+        let tag = SessionTag::Explicit(kind, RequestNumber::default());
         let waiter = Waiter::Session(reply_tx);
         self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
         // The node stopped while it held the request.

@@ -23,7 +23,6 @@ use crate::runtime::wire::frame::HostFrame;
 use crate::runtime::wire::in_transit::{LARGE_BYTES, Numbered, slowest_transfer};
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{ClientError, Incompatibility, Rejection};
-use crate::types::machine::catalog;
 
 /// Limits on the commands that the members are asked about at one time. One is always allowed.
 const QUESTIONS_MAX: usize = 64;
@@ -120,10 +119,9 @@ impl Approvals {
 /// Returns the state machine's commands in a request. A retried run was approved before.
 fn commands(request: &mut Request) -> Option<&mut Payload> {
     match &mut request.kind {
-        RequestKind::Command(SessionTag::Run(_) | SessionTag::Explicit(catalog::ENTRY, _), _)
-        | RequestKind::Read(_) => None,
-        RequestKind::Command(_, payload) => {
-            Some(payload).filter(|payload| !payload.bytes.is_empty())
+        RequestKind::Command(SessionTag::Run(_), _) | RequestKind::Read(_) => None,
+        RequestKind::Command(tag, payload) => {
+            Some(payload).filter(|payload| tag.is_for_machine() && !payload.bytes.is_empty())
         }
     }
 }

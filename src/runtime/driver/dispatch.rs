@@ -311,6 +311,11 @@ impl Driver {
                     self.on_history_frame(from, frame);
                 }
             }
+            Some(HostFrame::Results { origin, slot, results }) => {
+                if self.incarnations.get(&from) == Some(&origin) {
+                    self.on_results(from, slot, results);
+                }
+            }
             Some(HostFrame::Fitness { origin, report }) => {
                 self.on_fitness(from, origin, report, now);
             }

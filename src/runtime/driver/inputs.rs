@@ -135,6 +135,9 @@ impl Driver {
                     }
                     self.heartbeats.forget(peer);
                     if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
+                        if self.group.number() == 0 {
+                            self.shared.note_link(incarnation);
+                        }
                         self.on_link_lost(peer);
                         self.snapshots.on_down(peer);
                         self.begin_negotiation(peer, now);

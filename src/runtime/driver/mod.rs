@@ -36,6 +36,7 @@ mod reconfigure;
 mod records;
 mod refusals;
 mod repair;
+mod results;
 mod returning_clients;
 mod scheduler;
 mod send;

@@ -3,6 +3,7 @@
 use paxos_core::ids::Time;
 
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::upgrade::FOUNDING;
 use crate::runtime::status::{Leadership, log_repair};
 
 impl Driver {
@@ -47,6 +48,8 @@ impl Driver {
             published.snapshots = self.snapshots.status();
             published.comparison = self.comparison_status();
             published.levels = self.releases.levels(self.replica.peers());
+            published.has_peer_without_founding =
+                self.replica.peers().iter().any(|peer| self.releases.omits(*peer, FOUNDING));
             published.mismatches = self.peer_configs.mismatches(self.replica.peers());
 
             if published.membership != *self.replica.membership() {

@@ -8,6 +8,8 @@
 //! - Only this node's state machine answers a read, after it has applied the read index.
 //! - A peer's request goes to the replica immediately, so its index is no older than the request.
 
+use core::sync::atomic::Ordering;
+
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::output::{QuorumReadLoss, ReadTicket};
@@ -41,7 +43,7 @@ impl Driver {
 
         self.note_requests_at(self.id);
         let mut requests = core::mem::take(&mut self.intake.requests);
-        if self.shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed) {
+        if self.shared.is_suspended.load(Ordering::Relaxed) {
             for request in requests.drain(..) {
                 let (_, waiting) = request.into_waiting();
                 self.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
@@ -57,6 +59,9 @@ impl Driver {
                     self.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
                 RequestKind::Command(tag, payload) => {
+                    if tag.is_for_machine() {
+                        self.shared.has_taken_commands.store(true, Ordering::Relaxed);
+                    }
                     self.queue.push(tag, payload, waiting, now);
                 }
                 RequestKind::Read(_) if is_refusing && self.shared.is_incomplete() => {

@@ -20,6 +20,8 @@ use paxos_core::value::Command;
 use crate::base::migration_step::{self, Decision, MigrationStep, Peer, SCHEDULER, ScheduledStep};
 use crate::base::problem::Problem;
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::results::ResultComparison;
+use crate::runtime::driver::upgrade::FOUNDING;
 use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
 use crate::runtime::shared::Closing;
 use crate::types::error::Rejection;
@@ -55,6 +57,7 @@ pub(super) struct Scheduler {
     last_step_at: Option<Time>,
     /// The last decision about a step, which health shows.
     decision: Option<Decision>,
+    pub(super) comparison: Option<Box<ResultComparison>>,
     /// The last timer that was proposed or rejected.
     last: Option<Attempt>,
     /// Since when each timer has been late by [`LATE_REPORTED`] or more.
@@ -88,7 +91,7 @@ impl Scheduler {
         self.wake_at
     }
 
-    fn wake_by(&mut self, at: Time) {
+    pub(super) fn wake_by(&mut self, at: Time) {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 
@@ -109,6 +112,7 @@ impl Scheduler {
 impl Driver {
     pub(super) fn on_schedule(&mut self, schedule: Schedule) {
         if schedule.step.is_none() {
+            self.scheduler.comparison = None;
             self.report_decision(None);
         }
 
@@ -140,6 +144,7 @@ impl Driver {
         if !self.leads {
             self.scheduler.timer_slot = Slot::ZERO;
             self.scheduler.step_slot = Slot::ZERO;
+            self.scheduler.comparison = None;
             self.report_decision(None);
             self.end_lateness();
             if self.scheduler.last.take().is_some() {
@@ -180,14 +185,14 @@ impl Driver {
             return;
         }
         let (cause, remedy) = match decision {
-            None | Some(Decision::Advance | Decision::Pause) => {
+            None | Some(Decision::Advance(_) | Decision::Pause | Decision::Compare(_)) => {
                 return self.shared.problems.clear(WAITING);
             }
             Some(Decision::WaitForRollout(id)) => (
                 format!(
-                    "a migration waits, because {id} runs another build, whose function may differ"
+                    "a migration waits, because {id} runs another build, whose results differ or cannot be compared"
                 ),
-                "finish the rollout, so that all members run the same executable",
+                "finish the rollout, so that all members have the same function",
             ),
             Some(Decision::WaitForReturn(id)) => (
                 format!("a migration waits for {id}, which may return with another build"),
@@ -203,18 +208,26 @@ impl Driver {
             id,
             build: self.releases.build(id),
             is_heard: self.replica.hears(id),
+            is_linked: self.incarnations.contains_key(&id),
+            compares: self.releases.knows(id, FOUNDING),
         });
-        let decision = wanted.decide(&peers.collect::<Vec<_>>());
+        let agreed = self.scheduler.comparison.as_ref().and_then(|known| known.agreed());
+        let mut decision = wanted.decide(&peers.collect::<Vec<_>>(), agreed);
+        if let Decision::Compare(builds) = decision
+            && let Some(differing) = self.compare_results(builds, now)
+        {
+            decision = Decision::WaitForRollout(differing);
+        }
         self.report_decision(Some(decision));
 
         match decision {
-            Decision::WaitForRollout(_) | Decision::WaitForReturn(_) => None,
+            Decision::WaitForRollout(_) | Decision::WaitForReturn(_) | Decision::Compare(_) => None,
             Decision::Pause => Some(MigrationStep { rows: 0, ..wanted.step }),
-            Decision::Advance => {
+            Decision::Advance(build) => {
                 let delay = wanted.delay?;
                 let is_early = self.scheduler.last_step_at.is_some_and(|at| now.since(at) < delay);
                 let lacks_room = wanted.adds_data && self.shared.shortage().is_some();
-                (!is_early && !lacks_room).then_some(wanted.step)
+                (!is_early && !lacks_room).then_some(MigrationStep { build, ..wanted.step })
             }
         }
     }
@@ -227,6 +240,7 @@ impl Driver {
         }) {
             Some(Ok(slot)) => {
                 self.scheduler.step_slot = slot;
+                self.scheduler.comparison = None;
                 self.scheduler.last_step_at = Some(now);
             }
             Some(Err(_)) | None => self.scheduler.wake_by(now.after(self.config.election_timeout)),
@@ -318,7 +332,7 @@ impl Driver {
     }
 
     /// The stamp is at least `due`, even if the wall clock has just gone back.
-    fn propose_own(
+    pub(super) fn propose_own(
         &mut self,
         command: Command,
         due: LogClock,

@@ -36,9 +36,18 @@ pub(crate) const FITNESS: u64 = 1 << 20;
 pub(crate) const STREAMS: u64 = 1 << 23;
 /// The node applies the steps of migrations.
 const MIGRATIONS: u64 = 1 << 30;
+/// The node applies founding entries, and compares the results of migrations.
+pub(crate) const FOUNDING: u64 = 1 << 31;
 /// All optional features of this release.
-const FEATURES: u64 =
-    DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS | STREAMS | MIGRATIONS;
+const FEATURES: u64 = DIGESTS
+    | PEER_CONFIG
+    | HISTORY
+    | CLOCKS
+    | PREPARING
+    | FITNESS
+    | STREAMS
+    | MIGRATIONS
+    | FOUNDING;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.

@@ -25,6 +25,7 @@ use crate::runtime::pipeline::session::{OwnSession, RequestPosition, opens};
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::pipeline::window::{InflightWindow, Owner, SMALL_BATCH_BYTES};
 use crate::runtime::wire::payload::Payload;
+use crate::types::machine::founding;
 use crate::types::request::Consistency;
 
 /// Bytes per client in a forwarded frame, unless a single command is larger.
@@ -47,6 +48,10 @@ pub(crate) enum SessionTag {
 }
 
 impl SessionTag {
+    pub(crate) fn is_for_machine(&self) -> bool {
+        !matches!(self, Self::Explicit(kind, _) if !founding::is_for_machine(*kind))
+    }
+
     /// Returns the bytes that the tag adds between the command's header and its payload.
     pub(crate) fn encoded_len(&self) -> usize {
         match self {

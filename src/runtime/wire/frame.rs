@@ -13,6 +13,7 @@ use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::value::{Batch, Level, Value};
 
 use crate::base::audit::AuditFrame;
+use crate::base::migration_step::Results;
 use crate::runtime::history::HistoryFrame;
 use crate::runtime::wire::compat_frame::CompatFrame;
 use crate::runtime::wire::fitness::FitnessReport;
@@ -25,12 +26,12 @@ const CHUNK_MIN: usize = 1024;
 /// The reason why a leader will never propose a forwarded batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Refusal {
-    NotLeader,
+    NotLeader = 0,
     /// Its queue of forwarded commands is full.
-    Busy,
+    Busy = 1,
     /// The frame exceeds its batch size.
-    TooLarge,
-    StorageFull,
+    TooLarge = 2,
+    StorageFull = 3,
 }
 
 /// The settings of a node that affect its peers.
@@ -109,6 +110,8 @@ pub(crate) enum HostFrame {
     Audit { origin: Incarnation, slot: Slot, frame: AuditFrame },
     /// How well the sender could lead. `origin` is always the sender's.
     Fitness { origin: Incarnation, report: FitnessReport },
+    /// About a migration's results for the state at `slot`. `origin` is always the sender's.
+    Results { origin: Incarnation, slot: Slot, results: Results },
     /// The sender's settings.
     Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
@@ -137,6 +140,7 @@ pub(crate) enum HostFrame {
 /// kind 12 Compat: see docs/formats/app.md; the sequence is the release
 /// kind 16 Audit:  see docs/formats/app.md; the sequence is the slot
 /// kind 24 Fitness: see docs/formats/host.md; the sequence is the applied slot
+/// kind 25 Results: see docs/formats/tables.md; the sequence is the slot
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -151,6 +155,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Compat { origin, release, .. } => (12, *origin, u64::from(*release)),
         HostFrame::Audit { origin, slot, .. } => (16, *origin, slot.number()),
         HostFrame::Fitness { origin, report } => (24, *origin, report.applied.number()),
+        HostFrame::Results { origin, slot, .. } => (25, *origin, slot.number()),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -183,6 +188,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
         HostFrame::Compat { frame, .. } => frame.put(&mut head),
         HostFrame::Fitness { report, .. } => report.put(&mut head),
+        HostFrame::Results { results, .. } => put_results(*results, &mut head),
         HostFrame::Point { slot, .. } => head.put_u64_le(slot.number()),
         HostFrame::Announce { known, asks, .. } => {
             head.put_u16_le(known.library);
@@ -199,14 +205,29 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
             head.put_u64_le(reading.highest.millis());
             head.put_u8(u8::from(reading.leads));
         }
-        HostFrame::Refused { reason, .. } => head.put_u8(match reason {
-            Refusal::NotLeader => 0,
-            Refusal::Busy => 1,
-            Refusal::TooLarge => 2,
-            Refusal::StorageFull => 3,
-        }),
+        HostFrame::Refused { reason, .. } => head.put_u8(*reason as u8),
     }
     vec![head.freeze()]
+}
+
+fn put_results(results: Results, head: &mut BytesMut) {
+    match results {
+        Results::Wanted => head.put_u8(0),
+        Results::Unknown => head.put_u8(1),
+        Results::Hash(hash) => {
+            head.put_u8(2);
+            head.put_u64_le(hash);
+        }
+    }
+}
+
+fn take_results(rest: &mut Bytes) -> Option<Results> {
+    match take::<1>(rest)? {
+        [0] => Some(Results::Wanted),
+        [1] => Some(Results::Unknown),
+        [2] => u64_le(rest).map(Results::Hash),
+        [_] => None,
+    }
 }
 
 fn put_tunables(tunables: &PeerConfig, head: &mut BytesMut) {
@@ -283,6 +304,9 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
         12 => compat(origin, sequence, rest)?,
         16 => audit(origin, Slot::new(sequence), rest)?,
         24 => HostFrame::Fitness { origin, report: FitnessReport::take(sequence, rest)? },
+        25 => {
+            HostFrame::Results { origin, slot: Slot::new(sequence), results: take_results(rest)? }
+        }
         _ => return None,
     };
     rest.is_empty().then_some(frame)
@@ -397,6 +421,12 @@ mod tests {
         ];
         frames.extend(steps.map(|frame| HostFrame::Compat { origin, release: 7, frame }));
 
+        let results = [Results::Wanted, Results::Unknown, Results::Hash(u64::MAX)];
+        frames.extend(results.map(|results| HostFrame::Results {
+            origin,
+            slot: Slot::new(4),
+            results,
+        }));
         for reason in [Refusal::NotLeader, Refusal::Busy, Refusal::TooLarge, Refusal::StorageFull] {
             frames.push(HostFrame::Refused { origin, sequence: 1, reason });
         }

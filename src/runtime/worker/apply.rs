@@ -63,6 +63,15 @@ const SCHEDULE_SLOTS: u64 = 16;
 /// Called with the session table after each slot.
 pub(crate) type SessionObserver = Box<dyn FnMut(Slot, &SessionTable) + Send>;
 
+/// The state machine's commands in a batch.
+struct Decoded<C> {
+    commands: Vec<C>,
+    /// The number of commands in each group.
+    groups: Vec<usize>,
+    stack: Stack,
+    has_other_entries: bool,
+}
+
 /// The state of the apply task.
 pub(crate) struct Applier<M: StateMachine> {
     machine: M,
@@ -117,6 +126,9 @@ impl<M: StateMachine> Applier<M> {
 
         inbox.shared.set_level(session_state.level);
         inbox.shared.set_migrations(machine.migration_access());
+        if let Some(founding) = machine.founding() {
+            inbox.shared.founding.get_or_init(|| founding);
+        }
         let known = Level { machine: machine.level(), ..inbox.shared.known };
         let dedup =
             Dedup::new(session_state, known, codec.nesting_max(), Arc::clone(&inbox.shared.meters));
@@ -353,12 +365,30 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
+    #[inline]
+    fn decode(&self, batch: &paxos_core::value::Batch) -> Result<Decoded<M::Command>, String> {
+        let mut commands = Vec::with_capacity(batch.commands().len());
+        let mut groups = Vec::new();
+        let mut stack = Stack::Normal;
+        let mut has_other_entries = false;
+        for (command, disposition) in batch.commands().iter().zip(self.dedup.dispositions()) {
+            if *disposition == Disposition::Apply {
+                let before = commands.len();
+                let decoded = replay::decode(&*self.codec, command, &mut commands);
+                stack = stack.max(decoded.map_err(|error| error.to_string())?);
+                groups.extend(command.is_group.then_some(commands.len() - before));
+            } else {
+                has_other_entries = true;
+            }
+        }
+        Ok(Decoded { commands, groups, stack, has_other_entries })
+    }
+
     async fn apply_batch(
         &mut self,
         slot: Slot,
         batch: &paxos_core::value::Batch,
     ) -> Result<(), StopReason> {
-        let undecodable = |what| StopReason::Undecodable { slot, what };
         if self.dedup.begin(self.applied, batch).map_err(|what| StopReason::Apply { slot, what })? {
             self.decide(slot, batch)?;
         }
@@ -370,22 +400,12 @@ impl<M: StateMachine> Applier<M> {
             return Box::pin(self.apply_step(slot, batch.clock(), step)).await;
         }
 
-        let mut commands = Vec::with_capacity(batch.commands().len());
-        // The number of commands in each group.
-        let mut groups = Vec::new();
-        let mut stack = Stack::Normal;
-        for (command, disposition) in batch.commands().iter().zip(self.dedup.dispositions()) {
-            if *disposition == Disposition::Apply {
-                let before = commands.len();
-                let decoded = replay::decode(&*self.codec, command, &mut commands);
-                stack = stack.max(decoded.map_err(|error| undecodable(error.to_string()))?);
-                groups.extend(command.is_group.then_some(commands.len() - before));
-            }
-        }
-
+        let Decoded { commands, groups, stack, has_other_entries } =
+            self.decode(batch).map_err(|what| StopReason::Undecodable { slot, what })?;
         let count = commands.len();
         let mut replies = Vec::new();
-        if count == 0 {
+        let is_founding = has_other_entries && self.take_other_entries(slot, batch);
+        if count == 0 && !is_founding {
             self.skip(slot);
         } else {
             self.report_skipped();

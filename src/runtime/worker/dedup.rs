@@ -17,6 +17,7 @@ use crate::types::codec::{Limits, checked};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::SnapshotError;
 use crate::types::machine::catalog::{self, CatalogMachine};
+use crate::types::machine::founding;
 use crate::types::metrics::Meters;
 
 /// The action to take for a command in the log.
@@ -255,6 +256,7 @@ impl Dedup {
                     catalog.apply(&command.payload).map_err(Unsupported::CatalogEntry)?;
                     Disposition::Done
                 }
+                founding::ENTRY => Disposition::Done,
                 CommandKind::InSession { session, request } => {
                     match self.table.decide(session, request, command.acknowledged_below) {
                         Verdict::Apply => Disposition::Apply,

@@ -297,7 +297,7 @@ async fn recover_one(
     }
 
     let seed = match (&request.file, report.survivor) {
-        (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
+        (Some(file), _) => Seed::File(open_file(state, groups, group, file.clone()).await?),
         (None, Some(host)) => {
             check_live_voters_run(groups, group, host_reports.split_voters(state, group)?.0)
                 .await?;
@@ -342,11 +342,18 @@ fn not_running(host: ReplicaId) -> String {
     format!("{host} stores a replica that is not running; check its health")
 }
 
-/// Verifies a backup file, and that it is one of `group`.
-async fn open_file(groups: &Groups, group: GroupId, file: String) -> Result<Backup, String> {
+/// Verifies a backup file, and that it is one of `group`, in this cluster or one that it has replaced.
+async fn open_file(
+    state: &State,
+    groups: &Groups,
+    group: GroupId,
+    file: String,
+) -> Result<Backup, String> {
     let backup = spawn_blocking(|| Backup::open(file)).await.map_err(text)?.map_err(text)?;
     let origin = backup.info().origin;
-    if origin.cluster != groups.host.cluster() || groups.current_id(origin.group) != group {
+    let is_replaced = state.discovery.lineage.borrow().order_for(origin.cluster).is_some();
+    let is_related = origin.cluster == groups.host.cluster() || is_replaced;
+    if !is_related || groups.current_id(origin.group) != group {
         return Err(format!("the file holds {} of cluster {}", origin.group, origin.cluster));
     }
     Ok(backup)

@@ -185,6 +185,12 @@ impl StateDir {
         self.0.owner.is_some()
     }
 
+    /// Returns whether the directory is that of a created group.
+    #[cfg(feature = "tables")]
+    pub(crate) fn is_of_created_group(&self) -> bool {
+        self.0.owner.is_some_and(|owner| owner.group != GroupId::default())
+    }
+
     /// Reports a required file that is missing. Blocks on the disk.
     fn check_required(&self) {
         let is_missing = |file: &Path| fs::exists(file).is_ok_and(|exists| !exists);
@@ -534,3 +540,6 @@ pub(crate) async fn delete_retired(settings: &Settings, host: &Host) {
     // It fails only if the runtime is shutting down.
     let _deleted = deleting.await;
 }
+
+#[cfg(test)]
+mod tests;

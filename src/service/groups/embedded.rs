@@ -162,7 +162,7 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
         self.catalog.callers().insert(number, caller);
         let _registration = Registration { catalog: &self.catalog, number };
 
-        self.client.change_catalog(entry).await?;
+        self.client.execute_entry(catalog::ENTRY, entry).await?;
         outcome.try_recv().map_err(|_| ClientError::Unknown(Uncertainty::Skipped))
     }
 

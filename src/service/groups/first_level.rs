@@ -1,7 +1,8 @@
-//! Raises a new cluster or group to the level that all of its founders support. Rule U9.
+//! Raises a new cluster or group to its first level, and records that in its tables. Rules U9 and W7.
 
+use core::any::TypeId;
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use paxos_core::ids::{Epoch, Slot};
 use paxos_core::value::{CommandKind, Level};
@@ -11,7 +12,10 @@ use crate::low_level::node::Node;
 use crate::low_level::node::client::Client;
 use crate::runtime::shared::Shared;
 use crate::runtime::worker::apply::SWEEP_INTERVAL;
+use crate::service::groups::Groups;
+use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
+use crate::types::machine::founding::{self, Founding};
 
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How long commands wait for a founder that is down, once there is a leader.
@@ -19,26 +23,42 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the node looks for that founder afterwards.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+struct Founder<M: StateMachine> {
+    client: Client<M>,
+    shared: Arc<Shared>,
+    is_first_start: bool,
+    /// The host, if this is a created group.
+    groups: Option<Weak<Groups>>,
+}
+
 /// Holds the node's commands, and spawns a task that raises the level and releases them. Call it
-/// at a replica's first start, before it has clients. Does nothing unless the replica is a founder.
-pub(crate) fn raise<M: StateMachine>(node: &Node<M>) {
+/// before the replica has clients. Does nothing unless the replica is a founder.
+pub(crate) fn raise<M: StateMachine>(
+    node: &Node<M>,
+    is_first_start: bool,
+    groups: Option<Weak<Groups>>,
+) {
     let shared = node.shared();
     let is_restored = node.status().replica.trimmed > Slot::ZERO;
     let is_founder = !is_restored && node.membership().epoch() == Epoch::FIRST;
-    if is_founder && shared.raisable_level() != Level::default() {
-        shared.level_hold.set(true);
-        tokio::spawn(run(node.client(), shared));
+    let has_level = shared.raisable_level() != Level::default();
+    // All founders may have restarted before they had recorded anything.
+    let lacks_record = shared.founding.get().is_some_and(|founding| {
+        founding.is_blank && (groups.is_some() || founding.retired_level > 0)
+    });
+
+    if is_founder && (is_first_start && has_level || lacks_record) {
+        shared.level_hold.set(has_level);
+        tokio::spawn(Founder { client: node.client(), shared, is_first_start, groups }.run());
     }
 }
 
-async fn run<M: StateMachine>(client: Client<M>, shared: Arc<Shared>) {
-    let mut stopped = shared.stopped.subscribe();
-    tokio::select! {
-        () = raise_when_announced(&client, &shared) => {}
-        () = wake_held_callers(&shared) => {}
-        _ = stopped.wait_for(Option::is_some) => {}
-    }
-    shared.level_hold.set(false);
+/// Returns the first level of tables while a founder is silent.
+///
+/// That founder may return with the previous release or with the next, so the group takes the level
+/// of the `others` of its type. `supported` is the lowest level that the heard founders support.
+fn level_beside_others(supported: u32, others: Option<u32>, retired: u32) -> u32 {
+    others.map_or(supported, |others| supported.min(others.max(retired)))
 }
 
 /// Lets the callers check their deadlines while they are held. Never returns.
@@ -50,27 +70,117 @@ async fn wake_held_callers(shared: &Shared) {
     core::future::pending::<()>().await;
 }
 
-async fn raise_when_announced<M: StateMachine>(client: &Client<M>, shared: &Shared) {
-    while shared.events.borrow().leader.is_none() || client.barrier().await.is_err() {
-        sleep(POLL_PAUSE).await;
-    }
-    // This founder is late, and the others may have been upgraded since they started.
-    if shared.metrics().commands_applied > 0 {
-        return;
+impl<M: StateMachine> Founder<M> {
+    async fn run(self) {
+        let mut stopped = self.shared.stopped.subscribe();
+        tokio::select! {
+            () = self.found() => {}
+            () = wake_held_callers(&self.shared) => {}
+            _ = stopped.wait_for(Option::is_some) => {}
+        }
+        self.shared.level_hold.set(false);
     }
 
-    let deadline = Instant::now() + HOLD_TIMEOUT;
-    let is_pending =
-        || shared.level().machine == 0 && !shared.level().covers(shared.raisable_level());
-    while is_pending() {
-        if let Some(level) = shared.common_level()
-            && (shared.level().covers(level)
-                || client.execute_control(CommandKind::Raise { level }).await.is_ok())
-        {
+    async fn found(&self) {
+        let shared = &self.shared;
+        while shared.events.borrow().leader.is_none() || self.client.barrier().await.is_err() {
+            sleep(POLL_PAUSE).await;
+        }
+        // This founder is late, and the others may have been upgraded since they started.
+        if shared.metrics().commands_applied > 0 {
             return;
         }
-        let is_held = Instant::now() < deadline;
-        shared.level_hold.set(is_held);
-        sleep(if is_held { POLL_PAUSE } else { RETRY_PAUSE }).await;
+
+        let deadline = Instant::now() + HOLD_TIMEOUT;
+        if let Some(founding) = shared.founding.get() {
+            self.raise_tables(founding, deadline).await;
+            self.record(founding).await;
+            shared.level_hold.set(false);
+        }
+        if self.is_first_start {
+            self.raise_when_announced(deadline).await;
+        }
+    }
+
+    async fn raise_to(&self, level: Level) -> bool {
+        self.shared.level().covers(level)
+            || self.client.execute_control(CommandKind::Raise { level }).await.is_ok()
+    }
+
+    /// Tables cannot wait for a silent founder, because their first rows must have the right form.
+    async fn raise_tables(&self, founding: &Founding, deadline: Instant) {
+        let shared = &self.shared;
+        while shared.level().machine == 0 && shared.known.machine > 0 {
+            let common = shared.common_level().map(|level| level.machine);
+            let chosen = common.filter(|_| self.is_first_start).or_else(|| {
+                let has_waited = common.is_some() || Instant::now() >= deadline;
+                has_waited.then(|| self.level_without_all_founders(founding))
+            });
+            if let Some(machine) = chosen
+                && self.raise_to(Level { library: 0, machine }).await
+            {
+                return;
+            }
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    fn level_without_all_founders(&self, founding: &Founding) -> u32 {
+        let peers = self.shared.published(|published| published.levels.clone());
+        let heard = peers.into_iter().filter_map(|(_, known)| Some(known?.machine));
+        let supported = heard.fold(self.shared.known.machine, u32::min);
+
+        let groups = self.groups.as_ref().and_then(Weak::upgrade);
+        let others = groups.and_then(|groups| groups.highest_level_of(TypeId::of::<Node<M>>()));
+        // After a restart, a rollout may be under way that the operator has not raised.
+        let others = others.or((!self.is_first_start).then_some(0));
+        level_beside_others(supported, others, founding.retired_level)
+    }
+
+    /// Commits the entry of rule W7, unless a member would ignore it.
+    async fn record(&self, founding: &Founding) {
+        if self.shared.level().machine == 0 && self.groups.is_none() {
+            return;
+        }
+
+        let groups = self.groups.as_ref().and_then(Weak::upgrade);
+        let hosts = groups.map(|groups| Arc::clone(&groups.hosts));
+        let ignores_entry = |shared: &Shared| shared.published(|own| own.has_peer_without_founding);
+        while !ignores_entry(&self.shared) && !hosts.as_deref().is_some_and(ignores_entry) {
+            match self.client.execute_entry(founding::ENTRY, founding.entry.clone()).await {
+                Ok(_) | Err(ClientError::Rejected(Rejection::TooLarge { .. })) => return,
+                Err(_) => sleep(POLL_PAUSE).await,
+            }
+        }
+    }
+
+    async fn raise_when_announced(&self, deadline: Instant) {
+        let shared = &self.shared;
+        let is_pending =
+            || shared.level().machine == 0 && !shared.level().covers(shared.raisable_level());
+        while is_pending() {
+            if let Some(level) = shared.common_level()
+                && self.raise_to(level).await
+            {
+                return;
+            }
+
+            let is_held = shared.level_hold.is_set() && Instant::now() < deadline;
+            shared.level_hold.set(is_held);
+            sleep(if is_held { POLL_PAUSE } else { RETRY_PAUSE }).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::level_beside_others;
+
+    #[test]
+    fn first_level_follows_the_other_groups_within_what_the_founders_can_run() {
+        assert_eq!(level_beside_others(20, Some(10), 0), 10, "the rollout may be rolled back");
+        assert_eq!(level_beside_others(20, Some(0), 10), 10, "the release cannot run below that");
+        assert_eq!(level_beside_others(10, Some(20), 0), 10);
+        assert_eq!(level_beside_others(20, None, 0), 20);
     }
 }

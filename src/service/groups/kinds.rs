@@ -5,8 +5,8 @@ use core::fmt;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -22,7 +22,7 @@ use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCo
 use crate::operations::admin::Handler;
 use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
-use crate::service::groups::{auto_raise, first_level};
+use crate::service::groups::{Groups, auto_raise, first_level};
 use crate::service::types::AppType;
 use crate::settings::{Codec, Settings};
 use crate::types::codec::{Cbor, Postcard};
@@ -33,7 +33,7 @@ use crate::types::machine::StateMachine;
 pub(crate) trait AnyNode: Any + Send + Sync {
     fn shared(&self) -> Arc<Shared>;
     fn handler(&self) -> Handler;
-    fn raise_to_first_level(&self);
+    fn raise_to_first_level(&self, is_first_start: bool, groups: Weak<Groups>);
     fn raise_automatically(&self);
     fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>>;
     /// Commits and applies a command that changes nothing in any release.
@@ -45,8 +45,8 @@ impl<M: StateMachine> AnyNode for Node<M> {
         Self::shared(self)
     }
 
-    fn raise_to_first_level(&self) {
-        first_level::raise(self);
+    fn raise_to_first_level(&self, is_first_start: bool, groups: Weak<Groups>) {
+        first_level::raise(self, is_first_start, Some(groups));
     }
 
     fn raise_automatically(&self) {

@@ -128,9 +128,7 @@ async fn start_catalog(
     let catalog = machine.shared_state();
     let node =
         host.group(GroupId::default()).dedicated_to_catalog().codec(Cbor).start(machine).await?;
-    if node.status().replica.incarnation.boot() == 1 {
-        first_level::raise(&node);
-    }
+    first_level::raise(&node, node.status().replica.incarnation.boot() == 1, None);
     if settings.auto_raise {
         auto_raise::start(&node);
     }
@@ -195,9 +193,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
             }
             Self::OnDisk(open) => dir.start(builder, move |dir| open(dir)).await?,
         });
-        if node.status().replica.incarnation.boot() == 1 {
-            first_level::raise(&node);
-        }
+        first_level::raise(&node, node.status().replica.incarnation.boot() == 1, None);
         if settings.auto_raise {
             auto_raise::start(&node);
         }

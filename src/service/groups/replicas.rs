@@ -11,6 +11,7 @@
 //! - A replica is retired only if the catalog calls it obsolete, never because it is not listed.
 //! - A group has one task at a time, so a replica is retired before its successor is created.
 
+use core::any::{Any, TypeId};
 use core::ops::Deref;
 use core::sync::atomic::Ordering;
 use core::time::Duration;
@@ -321,6 +322,15 @@ impl Groups {
         (node.shared().closing() == Closing::No).then_some(node)
     }
 
+    /// Returns the highest level of the local replicas whose node has this type, apart from new ones.
+    pub(super) fn highest_level_of(&self, node_type: TypeId) -> Option<u32> {
+        let created = self.replicas().into_iter().filter_map(|(_, node)| node?.ok());
+        let nodes = created.chain(self.main.clone());
+        let same = nodes.filter(|node| (&**node as &dyn Any).type_id() == node_type);
+        let founded = same.map(|node| node.shared()).filter(|shared| !shared.level_hold.is_set());
+        founded.map(|shared| shared.level().machine).max()
+    }
+
     /// Returns this host's replicas in ascending order, with `None` for those that are starting.
     pub(super) fn replicas(&self) -> Vec<(GroupId, Option<Started>)> {
         self.local()
@@ -412,8 +422,8 @@ impl Groups {
         if let Err(error @ GroupError::Failed { .. }) = &node {
             tracing::error!("{error}");
         }
-        if !is_stored && let Ok(node) = &node {
-            node.raise_to_first_level();
+        if let Ok(node) = &node {
+            node.raise_to_first_level(!is_stored, Arc::downgrade(&self));
         }
         if self.settings.auto_raise
             && let Ok(node) = &node
@@ -436,6 +446,10 @@ impl Groups {
             () = self.follow_entry(group, &replica, shared.as_deref()) => {}
             never = rebuild => match never {},
             never = self.keep_state_intact(group, &replica.dir, shared.as_deref()) => match never {},
+        }
+        // Rule J17 asks what the whole process has done.
+        if shared.is_some_and(|shared| shared.has_taken_commands.load(Ordering::Relaxed)) {
+            self.hosts.has_taken_commands.store(true, Ordering::Relaxed);
         }
         Box::pin(self.retire(group)).await;
     }

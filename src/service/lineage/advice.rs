@@ -5,6 +5,7 @@ use std::path::{Path, absolute};
 use paxos_core::ids::ClusterId;
 
 use crate::service::lineage::first_start::Wait;
+use crate::service::protocol::orders::{Lineage, Order};
 
 /// Words commands for one node.
 pub(crate) struct Advice {
@@ -25,16 +26,20 @@ impl Advice {
         format!("`paxosctl supersede {} {}`", self.node, ids.join(" "))
     }
 
-    /// Explains how to choose between two running clusters. `is_ordered` says that `own` has an
-    /// explicit order against `other`, and `is_named` that `other` has any order against `own`.
+    /// Explains how to choose between two clusters. `lineage` is that of `own`, and `is_named` says
+    /// that `other` has an order against `own`.
     pub(crate) fn choose(
         &self,
         own: ClusterId,
         other: ClusterId,
-        is_ordered: bool,
+        lineage: &Lineage,
         is_named: bool,
     ) -> String {
-        let choice = if is_ordered {
+        if !is_named && lineage.order_for(other).and_then(Order::open_contest).is_some() {
+            return self.choose_after_recovery(other);
+        }
+
+        let choice = if lineage.supersedes(other) {
             "An order replaces the other. If this lasts, stop the nodes of the obsolete one".into()
         } else if is_named {
             format!(
@@ -52,12 +57,13 @@ impl Advice {
     }
 
     /// Explains how to end the lasting refusal of a cluster that was recovered from `old`.
-    pub(crate) fn choose_after_recovery(&self, old: ClusterId) -> String {
+    fn choose_after_recovery(&self, old: ClusterId) -> String {
         format!(
-            "the other cluster kept serving after this one was recovered, and may have newer \
-             writes even if it is stopped now. To keep only the other, move this cluster's \
-             directories away, and start its nodes empty. A drill needs a new copy and peers of \
-             its own. To keep only this one, and give up the writes that it lacks, run {}",
+            "the other cluster kept serving after this one was recovered. If the recovered node is \
+             down, start it: the old nodes then stop, and this ends unless they may have taken a \
+             write. Otherwise choose. To keep only this one, and give up the writes that it lacks, \
+             run {}. To keep only the other, move this cluster's directories away, and start its \
+             nodes empty. A drill needs a new copy and peers of its own",
             self.supersede(&[old])
         )
     }

@@ -1,11 +1,13 @@
 //! Stops a node that has lost to another cluster, or to another process with its identity.
 
+use core::sync::atomic::Ordering;
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use crate::runtime::shared::{LINKS_KEPT, Shared};
 use crate::service::blocking::blocking;
 use crate::service::control::exchange;
 use crate::service::directory::Directory;
@@ -20,6 +22,8 @@ use crate::service::state::{Phase, State};
 
 /// How long a node that stops tries to tell the other members.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long it tries to report to the cluster that replaces its own.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a node stops.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -62,7 +66,9 @@ pub(crate) async fn concede(
 ) -> ServiceError {
     let view = state.view().expect("only a member has conflicts");
     let connected = state.connected();
+    let mut replicas = Vec::new();
     if let Some(groups) = state.groups.get() {
+        replicas.extend(groups.host.started().into_iter().map(|(_, shared)| shared));
         groups.close();
         groups.host.abort();
     }
@@ -92,7 +98,8 @@ pub(crate) async fn concede(
     state.phase.send_replace(Phase::Waiting(Waiting::new("conflict", error.to_string())));
 
     let directory = Arc::clone(directory);
-    if let Err(error) = blocking(move || directory.record_conflict(&cause)).await {
+    let recorded = blocking(move || directory.record_conflict(&cause)).await;
+    if let Err(error) = &recorded {
         tracing::error!(%error, "cannot record the conflict");
     }
 
@@ -105,12 +112,34 @@ pub(crate) async fn concede(
         }
 
         let bound_in = is_ordered.then_some(view.membership.epoch());
+        let reporting = report_idle_stop(state, &replicas, address.clone());
         let request = Request::Concede { cluster: view.cluster, winner, address, bound_in };
         let members = view.membership.members().filter(|member| connected.contains(&member.id));
         let notices = members
             .filter_map(|member| member.addresses.first())
             .map(|address| exchange::call(&state.endpoint, address, &request, NOTICE_TIMEOUT));
         drop(timeout(NOTICE_TIMEOUT, join_all(notices)).await);
+        if is_ordered && recorded.is_ok() {
+            drop(timeout(REPORT_TIMEOUT, reporting).await);
+        }
     }
     error
+}
+
+/// Tells the node at `winner` if this process has taken no client's command. Rule J17.
+async fn report_idle_stop(state: &State, replicas: &[Arc<Shared>], winner: String) -> Option<()> {
+    let groups = state.groups.get()?;
+    groups.host.stopped().await;
+
+    let links = groups.hosts.links_so_far.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let mut replicas = replicas.iter().chain([&groups.hosts]);
+    let is_idle = replicas.all(|shared| !shared.has_taken_commands.load(Ordering::Relaxed));
+    if !is_idle || links.len() >= LINKS_KEPT {
+        return None;
+    }
+
+    let mut own = state.describe();
+    own.profile.as_mut()?.stopped_idle = Some(links);
+    let caller = (state.own_address(&own)?, Box::new(own));
+    exchange::describe(&state.endpoint, &winner, Some(caller)).await.ok().map(drop)
 }

@@ -5,7 +5,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `first_start`, `verdict`, `explicit_order` | Decide, without I/O, whether a node starts, stops or takes an order |
+//! | `first_start`, `verdict`, `contest`, `explicit_order` | Decide, without I/O, whether a node starts, stops, refuses requests or takes an order |
 //! | `start_checks`, `rivals` | Probe for those decisions, and act on them |
 //! | `conflict` | Stops a node that has lost |
 //! | `supersede` | Records an explicit order |
@@ -16,6 +16,7 @@
 
 mod advice;
 pub(super) mod conflict;
+pub(super) mod contest;
 mod explicit_order;
 pub(super) mod first_start;
 pub(super) mod rivals;

@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::base::problem::Problem;
 use crate::service::control::{exchange, peers};
 use crate::service::lineage::conflict::Conflict;
+use crate::service::lineage::contest::{order_after_meeting, with_earlier_meetings};
 use crate::service::lineage::verdict::{Verdict, judge};
 use crate::service::lineage::{Disputes, tokens};
 use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Round, Standing, answers};
-use crate::service::protocol::orders::{Lineage, Order};
+use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::Rival;
 use crate::service::state::State;
 
@@ -110,10 +111,10 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
 
     let listed = discovery.known().resolved_peers.clone();
     let rival = Rival { cluster, address: address.to_owned() };
-    let mut verdict = judge(&own, node, round, &listed);
-    if verdict == Verdict::Continue && outlasts_order(disputes, &own, node) {
-        verdict = Verdict::Refuse;
-    }
+    // It would have stopped by then if its probes reached this cluster.
+    let is_overdue =
+        || disputes.stop_expected_since().get_or_insert_with(Instant::now).elapsed() > RIVAL_MEMORY;
+    let verdict = with_earlier_meetings(judge(&own, node, round, &listed), &own, node, is_overdue);
     if let Some(order) = order_after_meeting(&own, node, address, verdict)
         && let Err(error) = discovery.lineage.update(move |lineage| lineage.add(order)).await
     {
@@ -147,45 +148,6 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
     }
 }
 
-/// Returns the new record of a recovery, if `node` shows that the old cluster leads.
-///
-/// A restore records nothing, because stopping or emptying the old nodes must complete it.
-fn order_after_meeting(
-    own: &Description,
-    node: &Description,
-    address: &str,
-    verdict: Verdict,
-) -> Option<Order> {
-    let cluster = own.cluster()?;
-    let theirs = node.view()?;
-    let order = own.order_for(theirs.cluster)?;
-    if order.is_restore() || order.is_explicit || node.order_for(cluster).is_some() {
-        return None;
-    }
-
-    let begins = verdict == Verdict::Refuse && theirs.is_leader() && order.open_contest().is_none();
-    begins.then(|| order.contested(address))
-}
-
-/// Returns whether earlier meetings show that the order of `own` does not stop the cluster of `node`.
-fn outlasts_order(disputes: &Disputes, own: &Description, node: &Description) -> bool {
-    let Some((view, theirs)) = own.view().zip(node.view()) else { return false };
-    let is_refusing = node.profile.as_ref().is_some_and(|profile| profile.contested_by.is_some());
-    let is_implied = own.order_for(theirs.cluster).is_some_and(|order| !order.is_explicit);
-    if !view.is_leader() || !is_implied || is_refusing {
-        return false;
-    }
-
-    if theirs.is_leader() {
-        // It would have stopped by now if its probes reached this cluster.
-        return disputes.stop_expected_since().get_or_insert_with(Instant::now).elapsed()
-            > RIVAL_MEMORY;
-    }
-    // A refusal continues while that cluster is without a leader.
-    let contest = own.profile.as_ref().and_then(|profile| profile.contested_by.as_ref());
-    contest.is_some_and(|rival| rival.cluster == theirs.cluster)
-}
-
 fn cause(own: ClusterId, rival: &Rival) -> String {
     let address = rival.address.escape_debug();
     format!("the node at {address} belongs to cluster {}, but this node to {own}", rival.cluster)
@@ -193,19 +155,15 @@ fn cause(own: ClusterId, rival: &Rival) -> String {
 
 fn remedy(disputes: &Disputes, own: ClusterId, other: ClusterId) -> String {
     let is_named = disputes.rival(other).is_some_and(|node| node.order_for(own).is_some());
-    let lineage = disputes.state.discovery.lineage.borrow();
-    if !is_named && lineage.order_for(other).and_then(Order::open_contest).is_some() {
-        return disputes.advice.choose_after_recovery(other);
-    }
-    disputes.advice.choose(own, other, lineage.supersedes(other), is_named)
+    disputes.advice.choose(own, other, &disputes.state.discovery.lineage.borrow(), is_named)
 }
 
 /// Makes every local replica refuse requests for as long as another cluster contests this one.
 pub(crate) async fn enforce_contest(disputes: &Disputes, own: ClusterId) {
     let state = &disputes.state;
-    let recorded = state.discovery.lineage.borrow().orders.iter().find_map(|order| {
-        Some(Rival { cluster: order.cluster, address: order.open_contest()?.clone() })
-    });
+    let rival =
+        |(cluster, address): (ClusterId, &String)| Rival { cluster, address: address.clone() };
+    let recorded = state.discovery.lineage.borrow().open_contest().map(rival);
     if let Some(rival) = recorded {
         state.discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY));
     }

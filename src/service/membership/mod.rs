@@ -30,6 +30,7 @@ use paxos_transport_quic::QuicHandle;
 
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::lineage::Disputes;
+use crate::service::lineage::contest::order_after_stop;
 use crate::service::lineage::first_start::sighting_of_caller;
 use crate::service::lineage::verdict::is_outdated_contact;
 use crate::service::membership::policy::Policy;
@@ -110,6 +111,15 @@ impl Members {
         }
 
         let caller = description.as_ref();
+        if caller.is_some_and(Description::has_stopped) {
+            if let Some(order) = caller.and_then(|node| order_after_stop(&own, node))
+                && let Err(error) = discovery.lineage.update(|lineage| lineage.add(order)).await
+            {
+                tracing::warn!(%error, "cannot record that a replaced node has stopped");
+            }
+            return;
+        }
+
         if let Some(sighting) = caller.and_then(|node| sighting_of_caller(&own, &address, node))
             && let Err(error) = discovery.lineage.update(|lineage| lineage.see(sighting)).await
         {

@@ -102,6 +102,11 @@ impl Description {
         self.profile.as_ref().is_some_and(|profile| profile.is_unstarted)
     }
 
+    /// Returns whether this is the last report of a node that has stopped for an order.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| profile.stopped_idle.is_some())
+    }
+
     /// Returns whether `member` is this node or is connected to it.
     pub(crate) fn is_connected_to(&self, member: ReplicaId) -> bool {
         self.view().is_some_and(|view| view.replica == member)

@@ -1,10 +1,13 @@
 //! The record of the clusters that this one replaces, and of those that a new node has seen.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::KeyPin;
 use serde::{Deserialize, Serialize};
 
 const ORDERS_MAX: usize = 64;
+const IDLE_MEMBERS_MAX: usize = 32;
 const SIGHTINGS_MAX: usize = 1024;
 
 /// Floors count hundredths of a second since 2025, which keeps tokens below 2^53 until 2068.
@@ -43,11 +46,26 @@ pub(crate) struct Order {
     /// Where the cluster was found leading despite this recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) contest: Option<String>,
+    /// The incarnations that were found leading. It is empty if one of them is unknown.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) leaders: BTreeSet<u64>,
+    /// Each incarnation of a member that has stopped for good without having taken a client's
+    /// command, with those that it has ever had a link to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) idle: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 impl Order {
     pub(crate) fn restore(cluster: ClusterId) -> Self {
-        Self { cluster, survivor: None, is_explicit: false, addresses: Vec::new(), contest: None }
+        Self {
+            cluster,
+            survivor: None,
+            is_explicit: false,
+            addresses: Vec::new(),
+            contest: None,
+            leaders: BTreeSet::new(),
+            idle: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn recovery(cluster: ClusterId, survivor: ReplicaId) -> Self {
@@ -62,14 +80,52 @@ impl Order {
         self.survivor.is_none() && !self.is_explicit
     }
 
-    /// Returns the address of the contest, unless an explicit order has ended it.
+    /// Returns the address of the contest, unless an explicit order or rule J17 has ended it.
     pub(crate) fn open_contest(&self) -> Option<&String> {
-        self.contest.as_ref().filter(|_| !self.is_explicit)
+        self.contest.as_ref().filter(|_| !self.is_explicit && !self.has_stopped_idle())
     }
 
-    /// Returns this order after its cluster was found leading at `address`.
-    pub(crate) fn contested(&self, address: &str) -> Self {
-        Self { contest: Some(address.to_owned()), ..self.clone() }
+    /// Returns whether the leaders have stopped without a write, and all that they had a path to.
+    fn has_stopped_idle(&self) -> bool {
+        let mut reached = self.leaders.clone();
+        let mut unchecked = Vec::from_iter(&self.leaders);
+        while let Some(incarnation) = unchecked.pop() {
+            let Some(links) = self.idle.get(incarnation) else { return false };
+            unchecked.extend(links.iter().filter(|link| reached.insert(**link)));
+        }
+        !reached.is_empty()
+    }
+
+    /// Returns this order after its cluster was found leading at `address`, in that incarnation.
+    pub(crate) fn contested(&self, address: &str, leader: Option<u64>) -> Self {
+        let leaders = leader.into_iter().collect();
+        Self { contest: Some(address.to_owned()), leaders, ..self.clone() }
+    }
+
+    pub(crate) fn with_idle_member(&self, incarnation: u64, links: BTreeSet<u64>) -> Self {
+        Self { idle: [(incarnation, links)].into(), ..self.clone() }
+    }
+
+    /// Adds what another record of the same order has.
+    fn extend(&mut self, other: Self) {
+        self.survivor = self.survivor.or(other.survivor);
+        self.is_explicit |= other.is_explicit;
+        self.addresses.extend(other.addresses.iter().cloned());
+        self.addresses.sort();
+        self.addresses.dedup();
+
+        let has_unknown_leader = |order: &Self| order.contest.is_some() && order.leaders.is_empty();
+        if has_unknown_leader(self) || has_unknown_leader(&other) {
+            self.leaders.clear();
+        } else {
+            self.leaders.extend(other.leaders);
+        }
+        self.contest = self.contest.take().max(other.contest);
+
+        let room = IDLE_MEMBERS_MAX.saturating_sub(self.idle.len());
+        let new = other.idle.into_iter().filter(|(member, _)| !self.idle.contains_key(member));
+        let new: Vec<_> = new.take(room).collect();
+        self.idle.extend(new);
     }
 }
 
@@ -119,6 +175,11 @@ impl Lineage {
         self.orders.iter().find(|order| order.cluster == cluster)
     }
 
+    /// Returns the cluster because of which a recovery's refusal lasts, and where it was found.
+    pub(crate) fn open_contest(&self) -> Option<(ClusterId, &String)> {
+        self.orders.iter().find_map(|order| Some((order.cluster, order.open_contest()?)))
+    }
+
     /// Returns whether an explicit order names `cluster`.
     pub(crate) fn supersedes(&self, cluster: ClusterId) -> bool {
         self.order_for(cluster).is_some_and(|order| order.is_explicit)
@@ -134,12 +195,7 @@ impl Lineage {
     /// Adds an order, or extends the one for the same cluster.
     pub(crate) fn add(&mut self, order: Order) {
         if let Some(known) = self.orders.iter_mut().find(|known| known.cluster == order.cluster) {
-            known.survivor = known.survivor.or(order.survivor);
-            known.is_explicit |= order.is_explicit;
-            known.addresses.extend(order.addresses);
-            known.addresses.sort();
-            known.addresses.dedup();
-            known.contest = known.contest.take().max(order.contest);
+            known.extend(order);
         } else if self.cluster != Some(order.cluster) {
             self.orders.insert(0, order);
             self.orders.truncate(ORDERS_MAX);

@@ -2,6 +2,7 @@
 //! clusters apart (docs/protocol.md §20).
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
@@ -119,6 +120,13 @@ pub(crate) struct Profile {
     pub(crate) connected: Vec<ReplicaId>,
     /// `None` if it runs release 0.1.5 or earlier.
     pub(crate) transports: Option<Box<Transports>>,
+    /// That of its replicas, once they run. Releases before 0.1.7 send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) incarnation: Option<u64>,
+    /// Present if it has stopped for an order, and has taken no client's command since it started.
+    /// Holds the incarnations that it has had a link to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stopped_idle: Option<BTreeSet<u64>>,
 }
 
 impl Profile {

@@ -99,6 +99,8 @@ impl Discovery {
             is_unstarted,
             connected,
             transports: Some(Box::new(self.transports.clone())),
+            incarnation: None,
+            stopped_idle: None,
         }
     }
 }

@@ -187,7 +187,10 @@ impl State {
         let unstarted = self.discovery.known().unstarted.clone();
         let started = self.view();
         let unstarted = unstarted.filter(|_| started.is_none());
-        let profile = self.discovery.profile(unstarted.is_some(), self.connected());
+        let mut profile = self.discovery.profile(unstarted.is_some(), self.connected());
+        let running = self.node().map(|node| node.shared());
+        profile.incarnation =
+            running.map(|shared| shared.published(|own| own.status.incarnation.bits()));
 
         let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));
         let standing =

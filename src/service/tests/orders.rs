@@ -134,6 +134,20 @@ fn restored_node_that_lists_only_itself_joins_its_sibling_instead_of_founding() 
     });
 }
 
+#[test]
+fn node_that_gave_up_its_backup_for_a_lost_node_names_the_remedy() {
+    simulate(async {
+        let site = Site::new().await;
+        let node = start(site.listing(0, &[0])).await;
+        let lost = site.addresses[1].clone();
+        let lineage = &node.parts.state.discovery.lineage;
+        lineage.update(move |lineage| lineage.joins_at = Some(lost)).await.unwrap();
+
+        waits_because(&node, &format!("a backup to join {}", site.addresses[1])).await;
+        waits_because(&node, "restore the backup again").await;
+    });
+}
+
 #[tokio::test]
 async fn printed_order_starts_a_waiting_restore_and_stops_the_old_cluster() {
     let site = Site::new().await;
@@ -334,10 +348,65 @@ fn refusal_of_a_recovered_node_needs_an_order_even_after_the_old_majority_has_st
     });
 }
 
+/// Recovers node 0, and lets the lost nodes return while it is down. Returns a node that has joined it.
+async fn return_during_a_reboot(site: &Site, takes_write: bool) -> Vec<AppNode<Words>> {
+    stop(&site.founded().await).await;
+    recover(site, 0);
+    let survivor = site.open_ready(0).await;
+    let mut nodes = join_all((3..=4).map(|node| site.open_ready(node))).await;
+    eventually(|| nodes.iter().all(|node| voters(node) == 3)).await;
+
+    stop(&[survivor]).await;
+    let old = join_all((1..=2).map(|node| site.open_ready(node))).await;
+    reports(&nodes[0], "requests are refused").await;
+    if takes_write {
+        say(&old[1], "late").await;
+    }
+
+    nodes.push(site.open(0).await);
+    join_all(old.iter().map(loses_conflict)).await;
+    sleep(RIVAL_MEMORY * 3).await;
+    nodes
+}
+
+/// **J17** A recovered cluster that has found the old one leading refuses requests until an explicit
+/// order, or until that leader and all that it had a path to have stopped without a write.
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn refusal_of_a_recovered_cluster_ends_only_if_the_old_nodes_have_taken_no_write() {
+    for takes_write in [false, true] {
+        simulate(async move {
+            let site = Site::new().await;
+            let nodes = return_during_a_reboot(&site, takes_write).await;
+            for node in &nodes {
+                assert_eq!(node.execute("new".to_owned()).await.is_err(), takes_write);
+            }
+        });
+    }
+}
+
+#[test]
+fn contest_ends_only_once_every_linked_incarnation_has_reported() {
+    let recovery = Order::recovery(ClusterId::new(7), ReplicaId::new(1));
+    let mut lineage = Lineage::default();
+    for (order, is_open) in [
+        (recovery.with_idle_member(20, [30].into()), false),
+        (recovery.contested("old:7000", Some(20)), true),
+        (recovery.with_idle_member(31, [].into()), true),
+        (recovery.with_idle_member(30, [20, 40].into()), true),
+        (recovery.with_idle_member(40, [30].into()), false),
+        (recovery.contested("old:7000", None), true),
+        (recovery.contested("old:7000", Some(20)), true),
+    ] {
+        lineage.add(order);
+        assert_eq!(lineage.open_contest().is_some(), is_open, "{lineage:?}");
+    }
+}
+
 #[test]
 fn members_share_a_contest_and_an_outdated_record_neither_reopens_nor_ends_it() {
     let recovery = Order::recovery(ClusterId::new(7), ReplicaId::new(1));
-    let first = recovery.contested("old:7000");
+    let first = recovery.contested("old:7000", Some(1));
 
     let mut member = Lineage::default();
     for (order, is_open) in [

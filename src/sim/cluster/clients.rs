@@ -12,7 +12,6 @@ use super::app::{Command, MAIN, PANIC, Sample};
 use super::checks::history::Observation;
 use super::node::Node;
 use super::outcome::Check;
-use super::plan::GROUPS_MAX;
 use super::site::Site;
 use crate::sim::{Rng, digest_of};
 use crate::types::error::ClientError;
@@ -27,7 +26,7 @@ const COMMANDS_PER_PANIC: u64 = 61;
 
 /// Returns the groups that a node knows of.
 pub(super) fn groups_of(site: &Site, node: &Node) -> Vec<GroupId> {
-    let ids = (1..=GROUPS_MAX).map(GroupId::new);
+    let ids = (1..=site.setup.groups_max()).map(GroupId::new);
     let created =
         node.with_host(|host| ids.filter(|id| host.placement(*id).is_some()).collect::<Vec<_>>());
     site.setup.layout.main.map(|_| MAIN).into_iter().chain(created.into_iter().flatten()).collect()
@@ -44,7 +43,8 @@ fn draw(site: &Site, group: GroupId, rng: &mut Rng) -> Option<Command> {
 /// Returns the panicking command to send with this one, if any. It draws no random number.
 fn panicking_copy(site: &Site, command: Option<&Command>) -> Option<Command> {
     let Command { id, bytes } = command?;
-    let is_undone = cfg!(panic = "unwind") && site.program.has_tables();
+    let is_undone =
+        cfg!(panic = "unwind") && site.program.has_tables() && site.setup.correct.is_none();
     (is_undone && digest_of(id).is_multiple_of(COMMANDS_PER_PANIC))
         .then(|| Command { id: PANIC.to_owned(), bytes: bytes.clone() })
 }

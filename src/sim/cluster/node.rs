@@ -9,7 +9,7 @@ use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::Membership;
 use paxos_storage::sim::SimFs;
 
-use super::app::Build;
+use super::app::{Build, Release};
 use super::checks::lineage::Attempt;
 use super::world::{Machine, Process, Task};
 use crate::operations::admin::HealthReport;
@@ -38,11 +38,10 @@ pub(crate) enum Role {
 
 /// The settings in which nodes may differ.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct Config {
     pub(crate) peers: Vec<String>,
     pub(crate) has_new_secret: bool,
-    pub(crate) is_upgraded: bool,
+    pub(crate) release: Release,
     pub(crate) build: Build,
     pub(crate) is_observer: bool,
     pub(crate) accepts_changed_replay: bool,
@@ -150,6 +149,10 @@ impl Node {
     /// Returns the build of its last start.
     pub(crate) fn build(&self) -> Build {
         self.config.borrow().build
+    }
+
+    pub(crate) fn release(&self) -> Release {
+        self.config.borrow().release
     }
 
     pub(crate) fn is_busy(&self) -> bool {

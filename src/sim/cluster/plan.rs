@@ -14,7 +14,7 @@ use super::app::{Kind, Layout, StateSize};
 use crate::sim::Rng;
 
 /// The highest id of a group that the operator creates.
-pub(crate) const GROUPS_MAX: u64 = 4;
+pub(crate) const GROUPS_MAX: u64 = 8;
 
 /// A kind of step: one of the operator's procedures and mistakes, or a fault.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
@@ -128,6 +128,10 @@ pub enum Action {
     ReuseName,
     /// Rolls out a build that panics on some commands of its tables, and then its correction.
     FaultyRelease,
+    /// Rolls out and raises the next of five releases as the manual says, in a seed without mistakes.
+    NextRelease,
+    /// Restores a backup as the manual says, under the release that took it, in such a seed.
+    RestoreAsTaken,
 }
 
 impl Action {
@@ -137,7 +141,7 @@ impl Action {
     }
 
     pub(crate) fn is_fault(self) -> bool {
-        self.base() >= Self::PowerLoss
+        (Self::PowerLoss..=Self::FaultyRelease).contains(&self.base())
     }
 
     /// Returns the kinds that are another kind under other circumstances.
@@ -174,6 +178,8 @@ impl Action {
                 | Self::Settle
                 | Self::FailBesideLaggard
                 | Self::ReuseName
+                | Self::NextRelease
+                | Self::RestoreAsTaken
         )
     }
 
@@ -203,8 +209,12 @@ impl Action {
 
     fn weight(self) -> usize {
         match self {
-            // Only `draw_table_kinds` and `draw_faulty_release` draw these.
-            Self::InterruptCopy | Self::DamageState | Self::FaultyRelease => 0,
+            // These have draws of their own.
+            Self::InterruptCopy
+            | Self::DamageState
+            | Self::FaultyRelease
+            | Self::NextRelease
+            | Self::RestoreAsTaken => 0,
             Self::RestoreElsewhere
             | Self::RecoverDamaged
             | Self::BackupBehind
@@ -296,6 +306,13 @@ pub(crate) enum Naming {
     SharedName,
 }
 
+/// The executables of one release.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Builds {
+    One,
+    OnePerMachine,
+}
+
 /// The cluster that a seed founds.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent draws")]
@@ -319,6 +336,8 @@ pub(crate) struct Setup {
     pub(crate) has_slow_spells: bool,
     /// Whether the run ends with single slow nodes and links, and checks the speed.
     pub(crate) has_uneven_links: bool,
+    /// Present if the seed has no mistake and no damage.
+    pub(crate) correct: Option<Builds>,
 }
 
 impl Setup {
@@ -362,7 +381,13 @@ impl Setup {
             is_hasty: rng.chance(100),
             has_slow_spells: false,
             has_uneven_links: false,
+            correct: None,
         }
+    }
+
+    /// Returns the highest id of a group in this seed. A correct service lives longer.
+    pub(crate) fn groups_max(&self) -> u64 {
+        if self.correct.is_some() { GROUPS_MAX } else { GROUPS_MAX / 2 }
     }
 
     /// Puts every group on disk, with a short log.
@@ -481,16 +506,57 @@ fn draw_faulty_release(mut rng: Rng, hazards: &[Option<Hazard>], steps: &mut Vec
     steps.insert(rng.below(step.number as u64) as usize, step);
 }
 
+/// Draws the life of a correct service: all its releases, and perhaps a restore between them.
+fn draw_correct_service(mut rng: Rng, setup: &mut Setup, options: &Options) -> Vec<Step> {
+    setup.correct = Some(*rng.pick(&[Builds::One, Builds::OnePerMachine]));
+    setup.layout.created = setup.layout.created.or(setup.layout.main.filter(|_| rng.chance(700)));
+    // That removal would need a remedy.
+    setup.remove_after = None;
+    setup.is_hasty = false;
+
+    let mut actions = vec![Action::NextRelease; 4];
+    if options.actions.contains(&Action::RestoreAsTaken) && rng.chance(400) {
+        actions.insert(rng.between(1, 3) as usize, Action::RestoreAsTaken);
+        actions.push(Action::NextRelease);
+    }
+    let step = |(action, number)| Step {
+        number,
+        action,
+        seed: rng.bits(),
+        lead: Duration::ZERO,
+        hazard: None,
+        begins_healthy: true,
+    };
+    actions.into_iter().zip(1..).map(step).collect()
+}
+
 pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let setup = Setup::draw(&mut rng, options.has_state_on_disk);
     let mut setup = if has_tables { setup.with_tables() } else { setup };
-    let mut kinds = draw_kinds(&mut rng, &setup, options);
+
+    // With its own generator, the other seeds are the same with and without this kind.
+    let mut own_rng = rng.clone().fork().fork();
+    let is_of_correct_service = |action: &Action| *action >= Action::NextRelease;
+    let is_correct = options.actions.contains(&Action::NextRelease)
+        && (own_rng.chance(if has_tables { 200 } else { 40 })
+            || options.actions.iter().all(is_of_correct_service));
+    let mut steps = if is_correct {
+        draw_correct_service(own_rng, &mut setup, options)
+    } else {
+        draw_steps(rng, &mut setup, options, has_tables)
+    };
+    steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
+    (setup, steps)
+}
+
+fn draw_steps(mut rng: Rng, setup: &mut Setup, options: &Options, has_tables: bool) -> Vec<Step> {
+    let mut kinds = draw_kinds(&mut rng, setup, options);
     if has_tables {
         kinds.extend(draw_table_kinds(&mut rng, options));
     }
 
-    let hazards = draw_hazards(&mut rng, &setup);
+    let hazards = draw_hazards(&mut rng, setup);
     let overlaps = *rng.pick(&[0, 300, 900]);
     let repairs = *rng.pick(&[0, 300, 800]);
 
@@ -510,7 +576,7 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
         }
     };
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
-    draw_variants(rng.fork(), &mut setup, &mut steps, options);
+    draw_variants(rng.fork(), setup, &mut steps, options);
     setup.has_slow_spells = options.has_slow_spells && rng.chance(250);
     // Only five voters have a quorum without both the leader and a slow node.
     setup.has_uneven_links =
@@ -523,6 +589,5 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
     if has_tables && cfg!(panic = "unwind") && options.actions.contains(&Action::FaultyRelease) {
         draw_faulty_release(rng.fork(), &hazards, &mut steps);
     }
-    steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
-    (setup, steps)
+    steps
 }

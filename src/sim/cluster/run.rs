@@ -131,6 +131,7 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
         sleep(DELETION_NOTICED_AFTER).await;
         settle::settle(site, &mut rng).await;
     }
+    steps::correct_service::restore_the_rest(site, &mut rng).await;
     settle::check_backups(site).await;
 
     surroundings::change(site, &mut speeds_rng);

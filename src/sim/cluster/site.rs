@@ -3,12 +3,12 @@
 use core::cell::{Cell, RefCell};
 use core::fmt::Display;
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::app::{Build, Program};
+use super::app::{Build, Program, Release};
 use super::checks::copies::Copies;
 use super::checks::history::History;
 use super::checks::lineage::Lineage;
@@ -33,9 +33,11 @@ pub(crate) struct Site {
     pub(crate) nodes: Vec<Node>,
     /// What a node gets at its next start.
     pub(crate) has_new_secret: Cell<bool>,
-    pub(crate) is_upgraded: Cell<bool>,
+    pub(crate) release: Cell<Release>,
     pub(crate) build: Cell<Build>,
     pub(crate) backups: RefCell<Vec<Saved>>,
+    /// The backups of a correct service that have yet to be restored, with the release that took each.
+    pub(crate) unrestored: RefCell<VecDeque<(Saved, Release)>>,
     /// The kinds of steps that have begun.
     pub(crate) begun: RefCell<BTreeSet<Action>>,
     pub(crate) history: RefCell<History>,
@@ -70,9 +72,10 @@ impl Site {
             bucket: SimBucket::new("backups", move || store.wall_clock()),
             nodes,
             has_new_secret: Cell::default(),
-            is_upgraded: Cell::default(),
+            release: Cell::default(),
             build: Cell::default(),
             backups: RefCell::default(),
+            unrestored: RefCell::default(),
             begun: RefCell::default(),
             history: RefCell::default(),
             lineage: RefCell::default(),

@@ -7,6 +7,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::time::{sleep, timeout};
 
 use super::app::MAIN;
+use super::app::Release;
 use super::checks::speed::{RoundTrips, Voters};
 use super::clients::{groups_of, send};
 use super::node::Node;
@@ -54,13 +55,13 @@ pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
 /// Rule U6 makes commands wait for each member of another release, however far it is.
 async fn finish_rollout(site: &Site, rng: &mut Rng) {
     let mut outdated = site.wanted();
-    outdated.retain(|node| !node.config.borrow().is_upgraded);
+    outdated.retain(|node| node.release() == Release::FIRST);
     if outdated.is_empty() || outdated.len() == site.wanted().len() {
         return;
     }
 
     surroundings::make_fast(site);
-    site.is_upgraded.set(true);
+    site.release.set(Release::MOVES);
     for node in outdated {
         site.kill(node);
         site.start(node);

@@ -11,7 +11,7 @@ use paxos_core::trace::Digest;
 /// Names the build of the current simulated process, unless that is the first. The simulator
 /// supplies the function, which has no state.
 #[cfg(feature = "sim")]
-pub(crate) static SIMULATED_BUILD: std::sync::OnceLock<fn() -> Option<&'static str>> =
+pub(crate) static SIMULATED_BUILD: std::sync::OnceLock<fn() -> Option<String>> =
     std::sync::OnceLock::new();
 
 /// Identifies the type `T` in this build, by the whole executable or shared library that contains

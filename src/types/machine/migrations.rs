@@ -3,9 +3,10 @@
 use core::fmt;
 use std::io;
 
+use paxos_core::ids::Slot;
 use serde::{Deserialize, Serialize};
 
-use crate::base::migration_step::{Build, MigrationStep, ScheduledStep};
+use crate::base::migration_step::{Build, MigrationStep, Results, ScheduledStep};
 
 /// A migration that has not ended.
 #[derive(Debug)]
@@ -47,6 +48,12 @@ pub trait Migrations: fmt::Debug + Send + Sync {
 
     /// Fails if a raise would skip a migration, or take another for it. Blocks on the disk.
     fn check_raise(&self) -> io::Result<()>;
+
+    /// Begins to hash what the current migration gives for the current rows, in the background.
+    fn begin_results(&self, slot: Slot);
+
+    /// Returns the outcome of that, or `None` while it is running.
+    fn results(&self, slot: Slot) -> Option<Results>;
 
     /// Runs the migrations that have not ended on a copy of the rows. Blocks on the disk.
     fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport>;

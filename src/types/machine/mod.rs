@@ -5,6 +5,7 @@
 
 pub(crate) mod catalog;
 pub(crate) mod files;
+pub(crate) mod founding;
 pub(crate) mod migrations;
 pub(crate) mod spans;
 
@@ -23,6 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::files::{DamagedPart, RepairStep, Scrubbed, StateFiles};
 #[doc(hidden)]
+use self::founding::Founding;
 pub use self::migrations::MigrationStatus;
 use self::migrations::Migrations;
 pub use self::spans::CommandSpans;
@@ -291,6 +293,19 @@ pub trait StateMachine: Send + Sync + 'static {
     #[doc(hidden)]
     fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
         None
+    }
+
+    /// Returns what a founder needs, if this machine records its first level.
+    #[doc(hidden)]
+    fn founding(&self) -> Option<Founding> {
+        None
+    }
+
+    /// Gives the founding entries of the next batch. Returns whether that must be applied even
+    /// without commands.
+    #[doc(hidden)]
+    fn expect_founding(&mut self, _entries: Vec<Bytes>) -> bool {
+        false
     }
 
     /// Gives the level of the image that is restored next.

@@ -1,11 +1,12 @@
-//! A restore during which a host fails.
+//! Groups that lose a voter while their membership changes.
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use paxos::app::Replicated;
 use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
-use paxos::{HostService, ReplicaId};
+use paxos::{Change, HostService, ReplicaId};
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::{sleep, timeout};
@@ -75,5 +76,61 @@ fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
         until_within(PATIENCE, "the end of the restore", || first.is_restored()).await;
         assert_eq!(total(&first, 1).await, sum);
         until_within(PATIENCE, "the end of the problem", || !names_recover_groups(&first)).await;
+    });
+}
+
+/// Takes the third of five hosts out of group 1, whose sum is 11, while the catalog has no quorum.
+/// Then stops all hosts, and returns the id of the second.
+async fn shrink_unknown_to_the_catalog(site: &Site) -> ReplicaId {
+    let [first, second, third] = site.ready_hosts([0, 1, 2]).await;
+    create(&first, [1], "sum").await;
+    add(&first, 1, 10).await;
+    let [fourth] = site.ready_hosts([3]).await;
+    let [fifth] = site.ready_hosts([4]).await;
+    eventually("five voters", async || (first.hosts()?.voters().len() == 5).then_some(())).await;
+    // The last three hosts must know these voters too, to elect a leader on their own.
+    sleep(Duration::from_secs(3)).await;
+
+    let removal = Change::Remove(third.id().unwrap());
+    for host in [third, fourth, fifth] {
+        host.shutdown().await.unwrap();
+    }
+
+    let nodes = [&first, &second].map(|host| host.node::<Replicated<Counter>>(group(1)));
+    let nodes = try_join_all(nodes).await.unwrap();
+    let remove = async || {
+        for node in &nodes {
+            drop(node.reconfigure(removal.clone()).await);
+        }
+        nodes.iter().all(|node| node.membership().voters().len() == 2).then_some(())
+    };
+    eventually("the removal", remove).await;
+
+    first.shutdown().await.unwrap();
+    second.shutdown().await.unwrap();
+    second.id().unwrap()
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn group_that_loses_a_quorum_unknown_to_the_catalog_is_recovered() {
+    simulate(async {
+        let site = Site::new().await;
+        let lost = shrink_unknown_to_the_catalog(&site).await;
+
+        // These elect a leader first, so that the first host's vote cannot revive a report.
+        let _third = site.host(2).await;
+        let _others = site.ready_hosts([3, 4]).await;
+        let first = site.host(0).await;
+        sleep(Duration::from_secs(10)).await;
+
+        until_within(PATIENCE, "the remedy", || names_recover_groups(&first)).await;
+        assert_eq!(first.placement(group(1)).unwrap().voters.len(), 3, "two of these are up");
+
+        let report = eventually("a lost group", async || recover_group(&first, group(1)).await);
+        let report = report.await;
+        assert_eq!(report.lost, [lost]);
+        assert_eq!(report.error, None);
+        assert_eq!(total(&first, 1).await, 11);
     });
 }

@@ -1,6 +1,7 @@
 //! On-disk state machines, as the main group and as a created one: rebuilds, backups and recoveries.
 
 mod damage;
+mod recovered;
 
 use std::collections::BTreeSet;
 use std::future;
@@ -100,13 +101,16 @@ impl StateMachine for DiskSum {
 
 type Node = Service<DiskSum>;
 
-async fn open(settings: Settings) -> Result<Node, ServiceError> {
-    let kinds = Kinds::new().on_disk_with(
+fn kinds() -> Kinds {
+    Kinds::new().on_disk_with(
         "sum",
         |_, dir| DiskSum::open(dir),
         |builder| builder.adjust_options(|options| options.digest_slots = 4),
-    );
-    Opener::new(settings).kinds(kinds).on_disk(DiskSum::open).await
+    )
+}
+
+async fn open(settings: Settings) -> Result<Node, ServiceError> {
+    Opener::new(settings).kinds(kinds()).on_disk(DiskSum::open).await
 }
 
 /// Returns the sum and the directory of the node's own replica, once that is current.

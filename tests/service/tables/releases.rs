@@ -216,7 +216,7 @@ async fn field_stays_listed_while_any_row_holds_its_data() {
 }
 
 #[tokio::test]
-async fn table_with_rows_is_not_dropped_in_the_start_that_adds_another() {
+async fn node_that_has_missed_a_release_adds_one_table_and_drops_another() {
     const ADDED: Table<u64, u64> = Table::new("added");
     const BOTH: &[&dyn AnyTable] = &[&rows::<u64, u64>(), &ADDED];
     const RENAMED: &[&dyn AnyTable] = &[&ADDED];
@@ -239,15 +239,8 @@ async fn table_with_rows_is_not_dropped_in_the_start_that_adds_another() {
     store(&dir, [(1_u64, 2_u64)]).await;
     let state_dir = || StateDir::unmanaged(dir.path());
 
-    // A refused start records nothing, so the next is refused too.
-    for _ in 0..2 {
-        let error = Tables::<Release<false>>::open(&state_dir()).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Unsupported);
-        assert!(error.to_string().contains("adds the empty table \"added\""), "{error}");
-    }
-
-    Tables::<Release<true>>::open(&state_dir()).unwrap();
     Tables::<Release<false>>::open(&state_dir()).unwrap();
+    Tables::<Release<true>>::open(&state_dir()).unwrap();
     assert_eq!(open::<u64, u64>(&dir).unwrap().view().get(rows::<u64, u64>(), &1), Some(2));
 }
 

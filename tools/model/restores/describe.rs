@@ -31,6 +31,10 @@ pub(crate) fn replica_id(at: usize, disk: u8) -> ReplicaId {
     ReplicaId::new((1 + at + MACHINES * usize::from(disk)) as u16)
 }
 
+pub(crate) fn incarnation(at: usize, boot: u8) -> u64 {
+    u64::from(boot) << 8 | at as u64
+}
+
 fn key(at: usize, disk: u8) -> KeyPin {
     let mut key = [disk; 32];
     key[0] = at as u8;
@@ -64,6 +68,7 @@ pub(crate) fn describe(world: &World, at: usize, mut lineage: Lineage) -> Descri
 
         let source = source(cluster.origin);
         profile.origin = Some(profile::Origin { founded_at: node.cluster.into(), source });
+        profile.incarnation = Some(incarnation(at, world.processes[at].boot));
         profile.is_unstarted = node.stage == Stage::Unstarted;
         profile.connected = world.running(index).minus(Set::of(at)).iter().map(id).collect();
         lineage.cluster = Some(cluster_id(index));

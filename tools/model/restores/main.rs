@@ -1,6 +1,6 @@
 //! Checks the promises of docs/backup.md in every state of small worlds. docs/testing.md has the bounds.
 //!
-//! Usage: `model-restores WORLD [PART]`, where the world is `small`, `one`, `grown` or `two`. In a report,
+//! Usage: `model-restores WORLD [PART]`, where the world is `small`, `one`, `grown`, `recoveries` or `two`. In a report,
 //! machines 0 to 2 are the old voters, and cluster 0 is theirs.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
@@ -8,6 +8,7 @@ mod describe;
 mod model;
 mod operator;
 mod promises;
+mod recoveries;
 mod rules;
 mod world;
 
@@ -17,6 +18,7 @@ mod world;
 mod service {
     pub(crate) mod lineage {
         pub(crate) mod advice;
+        pub(crate) mod contest;
         pub(crate) mod explicit_order;
         pub(crate) mod first_start;
         pub(crate) mod verdict;
@@ -54,17 +56,25 @@ use crate::world::Set;
 
 /// Returns one part for each backup and each list of peers, apart from renamings of the machines.
 fn parts(world: &str) -> Vec<Part> {
-    let small = Bounds { commands: 1, has_all_old_lists: false, is_varied: false, is_fine: false };
+    let small = Bounds {
+        commands: 1,
+        has_all_old_lists: false,
+        is_varied: false,
+        is_fine: false,
+        has_writes: false,
+    };
     let bounds = match world {
         "small" => small,
         "one" => Bounds { has_all_old_lists: true, is_fine: true, ..small },
         "grown" => Bounds { is_varied: true, ..small },
+        "recoveries" => Bounds { is_fine: true, has_writes: true, ..small },
         "two" => Bounds { commands: 2, has_all_old_lists: true, ..small },
         _ => return Vec::new(),
     };
 
     let mut parts = Vec::new();
-    for backup_voters in [Set::OLD_VOTERS, Set::SEED] {
+    let backups = [Set::OLD_VOTERS, Set::SEED];
+    for backup_voters in backups.into_iter().take(if bounds.has_writes { 1 } else { 2 }) {
         let kind = |at| (Set::OLD_VOTERS.has(at), backup_voters.has(at));
         for peers in Set::ALL.subsets() {
             if peers.iter().all(|at| at == 0 || kind(at) != kind(at - 1) || peers.has(at - 1)) {
@@ -98,7 +108,7 @@ fn main() -> ExitCode {
     });
     if chosen.is_empty() || arguments.len() > 2 {
         eprintln!(
-            "usage: model-restores small|one|grown|two [PART, from 1 to {}]",
+            "usage: model-restores small|one|grown|recoveries|two [PART, from 1 to {}]",
             parts("small").len()
         );
         return ExitCode::from(2);
@@ -122,4 +132,13 @@ fn every_promise_holds_after_one_command() {
     for part in parts("small") {
         assert!(check(part).is_some_and(|states| states > 20), "{part:?}");
     }
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn every_promise_holds_when_old_machines_return_after_a_recovery() {
+    let lists_old_voters = |part: &Part| part.peers == Set::OLD_VOTERS;
+    let part =
+        parts("recoveries").into_iter().find(lists_old_voters).expect("a part has that list");
+    assert!(check(part).is_some_and(|states| states > 100), "{part:?}");
 }

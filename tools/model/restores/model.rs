@@ -6,6 +6,7 @@ use stateright::{Model, Property};
 
 use crate::operator::{self, Operator, Target};
 use crate::promises::{self, Promise};
+use crate::recoveries;
 use crate::rules::{Decision, LineageId, Rules};
 use crate::service::lineage::verdict::Verdict;
 use crate::world::{Backup, CLUSTERS, OLD, Origin, Set, Stage, World};
@@ -21,6 +22,7 @@ pub(crate) struct Part {
 }
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent bounds")]
 pub(crate) struct Bounds {
     pub(crate) commands: u8,
     /// Whether the old cluster may have any list, or only its voters, its seed or the new list.
@@ -31,6 +33,8 @@ pub(crate) struct Bounds {
     /// clusters stop as a whole, only listed nodes join a new one, and a node that keeps waiting
     /// remembers only the rounds in which all answered.
     pub(crate) is_fine: bool,
+    /// Whether the only command is `recover`, after which old machines restart, write and report.
+    pub(crate) has_writes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -52,9 +56,12 @@ pub(crate) enum Step {
     Inquire { at: usize, up: Set, decision: Decision },
     Call { from: usize, at: usize, up: Set },
     Meet { up: Set, old_peers: Set, stopping: Set },
+    Contest { at: usize, other: usize },
+    Restart(Set),
+    Write { at: usize },
 }
 
-type Steps = Vec<(Step, Result<World, Promise>)>;
+pub(crate) type Steps = Vec<(Step, Result<World, Promise>)>;
 
 pub(crate) struct Restores {
     part: Part,
@@ -184,9 +191,17 @@ fn meeting_steps(bounds: Bounds, rules: &mut Rules, world: &World, steps: &mut S
                 let all = world.running(world.cluster_at(at));
                 let choices = if bounds.is_fine { &[Set::of(at), all.and(up)][..] } else { &[all] };
                 for &told in choices {
-                    steps.push((step(told), Ok(world.stopped(told))));
+                    steps.push((step(told), Ok(recoveries::without_reports(world, told))));
+                    let winner = meeting.verdicts.iter().find(|(own, _, verdict)| {
+                        *own == at && *verdict == Verdict::Obey && bounds.has_writes
+                    });
+                    if let Some(&(_, winner, _)) = winner {
+                        let next = recoveries::after_reports(rules, world, told, winner);
+                        steps.push((step(told), Ok(next)));
+                    }
                 }
             }
+            recoveries::contest_steps(rules, world, up, meeting, steps);
         }
     }
 }
@@ -236,6 +251,7 @@ impl Model for Restores {
 
     fn init_states(&self) -> Vec<State> {
         let world = World::new(self.part.peers);
+        let world = if self.part.bounds.has_writes { recoveries::linked(world) } else { world };
         vec![State { world, commands_left: self.part.bounds.commands, broken: None }]
     }
 
@@ -249,9 +265,15 @@ impl Model for Restores {
         if state.commands_left > 0 {
             self.part.command_steps(rules, state, &mut steps);
         }
+        let has_writes = self.part.bounds.has_writes;
+        steps.retain(|(step, _)| !has_writes || matches!(step, Step::Recover(_)));
         let commands = steps.len();
 
         self.part.member_steps(world, &mut steps);
+        if has_writes {
+            steps.retain(|(step, _)| !matches!(step, Step::Wipe { .. }));
+            recoveries::old_cluster_steps(world, &mut steps);
+        }
         for at in world.in_stage(Stage::Unstarted).iter() {
             start_steps(self.part.bounds, rules, world, at, &mut steps);
         }
@@ -289,6 +311,15 @@ impl Model for Restores {
             keeps!(ONE_STOPS),
             keeps!(RESTORE_STARTS),
             keeps!(RESTORE_PREVAILS),
+            keeps!(RECOVERY_STARTS),
+            keeps!(RECOVERY_PREVAILS),
+            Property::always(promises::REFUSAL_LASTS, |model: &Self, state: &State| {
+                !model.part.bounds.has_writes
+                    || recoveries::refusal_outlasts_a_write(&model.caches().0, &state.world)
+            }),
+            Property::always(promises::REFUSAL_ENDS, |model: &Self, state: &State| {
+                recoveries::refusal_ends_without_a_write(&model.caches().0, &state.world)
+            }),
             Property::always(promises::NO_DEAD_END, Self::has_way_back),
         ]
     }

@@ -131,17 +131,25 @@ impl Operator {
                 (next, _) => return Progress::Next(next),
             }
         }
+        let mut contests = Vec::new();
         for &(at, other, verdict) in &rules.meetings(world, Set::ALL)[0].verdicts {
             match verdict {
                 Verdict::Obey | Verdict::Yield => {
                     return Progress::Next(world.stopped(world.running(world.cluster_at(at))));
                 }
                 Verdict::Refuse => {
-                    let others = world.running(world.cluster_at(other));
-                    complaints.push((at, rules.remedy_for_contest(world, at, other), others));
+                    contests.push((at, world.cluster_at(other)));
                 }
                 Verdict::Continue => {}
             }
+        }
+        for at in world.in_stage(Stage::Running).iter() {
+            let lasting = rules.lineage(world, at).open_contest().map(|(rival, _)| rival);
+            let rivals = (0..CLUSTERS).filter(|rival| Some(cluster_id(*rival)) == lasting);
+            contests.extend(rivals.map(|rival| (at, rival)));
+        }
+        for (at, rival) in contests {
+            complaints.push((at, rules.remedy_for_contest(world, at, rival), world.running(rival)));
         }
 
         for &(at, remedy, others) in &complaints {

@@ -13,6 +13,10 @@ pub(crate) const ONE_READY: Promise = "a cluster and its replacement are not bot
 pub(crate) const ONE_STOPS: Promise = "two clusters do not stop for each other";
 pub(crate) const RESTORE_STARTS: Promise = "the manual's restores and drills start";
 pub(crate) const RESTORE_PREVAILS: Promise = "the manual's restore stops old nodes that return";
+pub(crate) const RECOVERY_STARTS: Promise = "the manual's recovery starts";
+pub(crate) const RECOVERY_PREVAILS: Promise = "a recovered survivor stops old nodes that return";
+pub(crate) const REFUSAL_LASTS: Promise = "a recovered cluster refuses while a write may be lost";
+pub(crate) const REFUSAL_ENDS: Promise = "that refusal ends if the old nodes stop without a write";
 pub(crate) const NO_DEAD_END: Promise = "the commands that health names lead to service";
 
 /// Checks the decision of an unstarted node, while the machines `up` answered. `has_seen_data`
@@ -25,7 +29,10 @@ pub(crate) fn check_start(
     has_seen_data: bool,
 ) -> Result<(), Promise> {
     let cluster = world.clusters[world.cluster_at(at)];
-    let Origin::Restored(backup) = cluster.origin else { return Ok(()) };
+    let Origin::Restored(backup) = cluster.origin else {
+        let is_as_typed = world.in_stage(Stage::Empty).with(at).covers(up) && !has_seen_data;
+        return require(!is_as_typed || decision == Decision::Run, RECOVERY_STARTS);
+    };
     let peers = world.nodes[at].peers;
     let listed = peers.with(at);
     let old = backup.voters;
@@ -89,6 +96,14 @@ pub(crate) fn check_meeting(world: &World, up: Set, meeting: &Meeting) -> Result
         {
             let gives_way = reachable.leader(new).is_some() && !serves(new, old);
             require(stops(old, new) && !gives_way, RESTORE_PREVAILS)?;
+        }
+        let is_survivor = |at| own.voters.has(at) && own.disks[at] == world.nodes[at].disk;
+        if is_given_up
+            && is_source
+            && !has_objected
+            && reachable.running(new).iter().any(is_survivor)
+        {
+            require(stops(old, new), RECOVERY_PREVAILS)?;
         }
         require(!(stops(old, new) && stops(new, old)), ONE_STOPS)?;
         require(!((is_source || is_given_up) && serves(old, new) && serves(new, old)), ONE_READY)?;

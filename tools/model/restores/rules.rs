@@ -299,13 +299,13 @@ impl Rules {
         remedy
     }
 
-    /// Returns the advice of a member that refuses requests because of the node on `other`.
-    pub(crate) fn remedy_for_contest(&self, world: &World, at: usize, other: usize) -> Remedy {
+    /// Returns the advice of a member that refuses requests because of the cluster `rival`.
+    pub(crate) fn remedy_for_contest(&self, world: &World, at: usize, rival: usize) -> Remedy {
         let own = cluster_id(world.cluster_at(at));
-        let rival = cluster_id(world.cluster_at(other));
-        let is_ordered = self.lineage(world, at).supersedes(rival);
-        let is_named = self.lineage(world, other).order_for(own).is_some();
-        Remedy::named_in(&self.advice.choose(own, rival, is_ordered, is_named))
+        let mut others = world.running(rival).iter();
+        let is_named = others.any(|other| self.lineage(world, other).order_for(own).is_some());
+        let lineage = self.lineage(world, at);
+        Remedy::named_in(&self.advice.choose(own, cluster_id(rival), lineage, is_named))
     }
 }
 

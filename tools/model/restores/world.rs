@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use crate::recoveries::{Aftermath, Process};
 use crate::rules::LineageId;
 
 pub(crate) const MACHINES: usize = 5;
@@ -152,6 +153,8 @@ pub(crate) struct History {
 pub(crate) struct World {
     pub(crate) nodes: [Node; MACHINES],
     pub(crate) clusters: [Cluster; CLUSTERS],
+    pub(crate) processes: [Process; MACHINES],
+    pub(crate) aftermath: Aftermath,
 }
 
 impl World {

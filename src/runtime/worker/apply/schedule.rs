@@ -6,13 +6,13 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Batch;
 
 use super::Applier;
-use crate::base::migration_step::{MigrationStep, SCHEDULER, ScheduledStep};
+use crate::base::migration_step::{self, MigrationStep, SCHEDULER, ScheduledStep};
 use crate::base::problem::Problem;
 use crate::runtime::mailbox::{Schedule, TimerCommand, WorkerEvent};
 use crate::runtime::status::Leadership;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{Rejection, StopReason, catching, panic_message};
-use crate::types::machine::{MigrationStatus, StateMachine};
+use crate::types::machine::{MigrationStatus, StateMachine, founding};
 
 const MIGRATING: &str = "migrating";
 const MIGRATION_BLOCKED: &str = "migration_blocked";
@@ -196,6 +196,22 @@ impl<M: StateMachine> Applier<M> {
     fn encode_timer_command(&self, command: &M::Command) -> Result<Payload, Rejection> {
         self.inbox.shared.admit::<M>(command)?;
         Payload::encode(&*self.codec, command).map_err(|error| Rejection::Codec(error.0))
+    }
+
+    /// Acts on a batch's entries about migrations, other than steps. Returns whether the state
+    /// machine must get the batch even if it has no commands.
+    pub(super) fn take_other_entries(&mut self, slot: Slot, batch: &Batch) -> bool {
+        let shared = &self.inbox.shared;
+        if migration_step::is_comparison(batch)
+            && slot > shared.committed_at_start
+            && let Some(migrations) = shared.migrations()
+        {
+            migrations.begin_results(slot);
+        }
+
+        let entries = batch.commands().iter().filter(|command| command.kind == founding::ENTRY);
+        let entries: Vec<_> = entries.map(|command| command.payload.clone()).collect();
+        !entries.is_empty() && self.machine.expect_founding(entries)
     }
 
     pub(super) async fn apply_step(

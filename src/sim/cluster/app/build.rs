@@ -6,6 +6,9 @@ use crate::sim::digest_of;
 /// The faulty build panics on one of this many commands of the workload.
 const COMMANDS_PER_BUG: u64 = 8;
 
+/// Precedes the part of a process's name that stands for its executable.
+pub(crate) const FILE_LABEL: &str = "file:";
+
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Build {
     #[default]
@@ -32,6 +35,14 @@ impl Build {
         let is_named = |build: &Self| build.prefix().is_some_and(|prefix| name.contains(prefix));
         [Self::Faulty, Self::Corrected].into_iter().find(is_named).unwrap_or_default()
     }
+}
+
+/// Names the executable of the current process, unless that is the first.
+#[cfg(feature = "tables")]
+pub(super) fn identity() -> Option<String> {
+    let name = crate::sim::cluster::world::Process::current()?.to_string();
+    let file = name.split_once(FILE_LABEL).map(|(_, file)| file);
+    file.or(Build::current().prefix()).map(str::to_owned)
 }
 
 /// Returns whether the faulty build panics on the command with this id. The others apply it.

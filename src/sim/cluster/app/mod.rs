@@ -6,6 +6,7 @@ mod build;
 #[cfg(feature = "tables")]
 mod derived;
 mod on_disk;
+mod release;
 #[cfg(feature = "tables")]
 mod sized;
 #[cfg(feature = "tables")]
@@ -21,13 +22,14 @@ use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::build::{Build, triggers_bug};
+pub(crate) use self::build::{Build, FILE_LABEL, triggers_bug};
 use self::on_disk::{OnDisk, STATE_FILE};
 pub(crate) use self::on_disk::{SEGMENT, SEGMENT_FILE};
+pub(crate) use self::release::Release;
 #[cfg(feature = "tables")]
 pub(crate) use self::tables::TableProgram;
 use self::tracked::{Look, Tracked, Write};
-pub(crate) use self::tracked::{NEW_RELEASE, Sample, corrupt_next_apply};
+pub(crate) use self::tracked::{Sample, corrupt_next_apply};
 use crate::app::{App, Context};
 use crate::operations::backup::state_files::TABLES;
 use crate::service::{
@@ -110,6 +112,8 @@ pub(crate) enum Replayed<'a> {
     Timer,
     #[cfg_attr(not(feature = "tables"), expect(dead_code, reason = "only tables migrate"))]
     Step(u16),
+    /// A founding entry that has ended the migrations up to the level of its context.
+    Founding,
 }
 
 /// The digests of the reference copy's reply to a command, and of its state afterwards.
@@ -143,7 +147,7 @@ pub(crate) trait Program: Send + Sync {
     /// Applies commands to a new reference copy.
     fn replay(&self, commands: &[(Context, Replayed<'_>)]) -> Vec<Expected>;
 
-    /// Returns the level of the old release. That of the new one is one higher.
+    /// Returns the level of the first [`Release`].
     fn level(&self) -> u32;
 
     /// Returns whether it keeps every group in tables on disk.
@@ -182,7 +186,7 @@ impl<A: App> Program for AppProgram<A> {
                 .machine_queries::<OnDisk<A>>(),
         };
         if layout.main.is_none() {
-            kinds = kinds.level(self.level() + tracked::release());
+            kinds = kinds.level(self.level() + Release::current().extra_level());
         }
 
         let make = Arc::clone(&self.make);
@@ -242,7 +246,8 @@ impl<A: App> Program for AppProgram<A> {
         let apply = |(cx, entry): &(Context, Replayed<'_>)| {
             let command = match entry {
                 Replayed::Command(bytes) => Some(decode(bytes)),
-                Replayed::Timer | Replayed::Step(_) => timer_command(cx, state.next_timer()),
+                Replayed::Timer => timer_command(cx, state.next_timer()),
+                Replayed::Step(_) | Replayed::Founding => None,
             };
             let reply = command.map(|command| state.apply(cx, command));
             let reply = reply.as_ref().map_or(0, digest);

@@ -8,15 +8,16 @@ use async_trait::async_trait;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 
+use super::derived::Derived;
 use super::tracked::{self, Look, Reply, Sample, Write};
-use super::{Build, PANIC, Replayed, derived, sized, timer_command, triggers_bug};
+use super::{Build, PANIC, Release, Replayed, derived, sized, timer_command, triggers_bug};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
 use crate::app::{Context, Query};
 use crate::base::migration_step::MigrationStep;
 use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_host};
 use crate::settings::Settings;
 use crate::sim::app::digest;
-use crate::sim::cluster::checks::recorder::{self, Head, STEP};
+use crate::sim::cluster::checks::recorder::{self, FOUNDING, Head, STEP};
 use crate::sim::digest_of;
 use crate::tables::progress::PROGRESS;
 use crate::tables::steps::Obstacle;
@@ -38,8 +39,6 @@ fn read_record(view: &View) -> (Head, u64) {
 struct Tracked<A>(PhantomData<A>);
 
 impl<A: TableApp> Tracked<A> {
-    const OWN_MIGRATION: &'static dyn Migration = &derived::migration(A::LEVEL + 1);
-
     /// Adds an entry to the history, and returns that with the number of injected divergences.
     fn record(tx: &mut Transaction, cx: &Context, id: String) -> (Head, u64) {
         let (head, corruption) = read_record(tx);
@@ -52,7 +51,7 @@ impl<A: TableApp> Tracked<A> {
     fn write_and_panic(tx: &mut Transaction, seed: u64) -> ! {
         tx.insert(RECORD, &UNDONE, &(Head::default(), 0));
         sized::write(tx, seed);
-        derived::write(tx, Self::OWN_MIGRATION, seed);
+        Derived::<A>::write(tx, seed);
 
         // This calls no panic hook. Any other panic does, and so fails the seed.
         resume_unwind(Box::new("the simulator has injected this panic"))
@@ -78,7 +77,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
         write.check_timer(&cx, || A::next_timer(tx));
         let (head, corruption) = Self::record(tx, &cx, write.id);
         sized::write(tx, digest_of(&head));
-        derived::write(tx, Self::OWN_MIGRATION, digest_of(&head));
+        Derived::<A>::write(tx, digest_of(&head));
 
         let of_app = tx.attempt(|tx| A::apply(tx, &cx, write.command));
         Ok(Reply { sample: Sample { head, digest: digest(&of_app) as u64, corruption }, of_app })
@@ -86,6 +85,12 @@ impl<A: TableApp> TableApp for Tracked<A> {
 
     fn next_timer(view: &View) -> Option<(SystemTime, Self::Command)> {
         Write::of_timer(A::next_timer(view))
+    }
+
+    fn found(tx: &mut Transaction, cx: &Context, entry: &[u8]) {
+        if tx.found(entry) > 0 {
+            Self::record(tx, &cx.with_level(cx.level().min(A::LEVEL)), FOUNDING.to_owned());
+        }
     }
 
     fn migration_step(
@@ -102,8 +107,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
-        let own = (tracked::release() > 0).then_some(Self::OWN_MIGRATION);
-        A::migrations().into_iter().chain(own).collect()
+        A::migrations().into_iter().chain(Derived::<A>::migrations()).collect()
     }
 
     fn adds_data(write: &Self::Command) -> bool {
@@ -115,7 +119,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
     }
 
     fn level() -> u32 {
-        A::LEVEL + tracked::release()
+        A::LEVEL + Release::current().extra_level()
     }
 
     fn is_under_test() -> bool {
@@ -126,7 +130,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
         let mut tables = A::tables();
         tables.push(&RECORD);
         tables.extend(sized::TABLES);
-        tables.extend(derived::TABLES);
+        tables.extend(derived::tables());
         tables
     }
 }
@@ -152,7 +156,7 @@ pub(crate) struct TableProgram<A: TableApp> {
 #[async_trait]
 impl<A: TableApp> Program for TableProgram<A> {
     async fn open(&self, settings: Settings, layout: Layout) -> Result<HostService, ServiceError> {
-        SIMULATED_BUILD.get_or_init(|| || Build::current().prefix());
+        SIMULATED_BUILD.get_or_init(|| super::build::identity);
 
         let mut kinds = Kinds::new();
         if let Some(kind) = layout.created {
@@ -201,11 +205,13 @@ impl<A: TableApp> Program for TableProgram<A> {
             let command = match entry {
                 Replayed::Command(bytes) => Some(decode(bytes)),
                 Replayed::Timer => timer_command(cx, A::next_timer(&tx)),
-                Replayed::Step(_) => None,
+                Replayed::Step(_) | Replayed::Founding => None,
             };
             tx.enter(cx);
             if let Replayed::Step(rows) = entry {
                 tx.migrate(*rows).expect("the reference panics at a row that it cannot pass");
+            } else if let Replayed::Founding = entry {
+                tx.found(&[]);
             }
 
             let reply = command.map(|command| tx.attempt(|tx| A::apply(tx, cx, command)));

@@ -7,17 +7,13 @@ use std::time::SystemTime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::encode;
+use super::{Release, encode};
 use crate::app::{App, Context, Query};
 use crate::service::{HostService, Leading};
 use crate::sim::app::{digest, state_digest};
 use crate::sim::cluster::checks::recorder::{self, Head, TIMER};
 use crate::sim::cluster::checks::timers;
-use crate::sim::cluster::world::Process;
 use crate::types::machine::StateDigest;
-
-/// The name of a process that supports one more level than the app does.
-pub(crate) const NEW_RELEASE: &str = "upgraded";
 
 thread_local! {
     static CORRUPTS_NEXT_APPLY: Cell<bool> = const { Cell::new(false) };
@@ -31,11 +27,6 @@ pub(crate) fn corrupt_next_apply(corrupts: bool) {
 /// Returns 1 if the command that is being applied is to leave a wrong state, and otherwise 0.
 pub(super) fn take_corruption() -> u64 {
     CORRUPTS_NEXT_APPLY.take().into()
-}
-
-/// Returns 1 in a process of the new release, and otherwise 0.
-pub(super) fn release() -> u32 {
-    Process::current().is_some_and(|process| process.to_string().ends_with(NEW_RELEASE)).into()
 }
 
 /// Returns a leader's task that records its fencing token.
@@ -134,7 +125,7 @@ impl<A: App> App for Tracked<A> {
     }
 
     fn level(&self) -> u32 {
-        self.app.level() + release()
+        self.app.level() + Release::current().extra_level()
     }
 
     fn level_of(write: &Self::Command) -> u32 {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{ClusterId, GroupId};
 
-use super::recorder::{Head, STEP, TIMER, WRITE};
+use super::recorder::{FOUNDING, Head, STEP, TIMER, WRITE};
 use crate::sim::Rng;
 use crate::sim::cluster::app::{Command, Program, Replayed, Sample, triggers_bug};
 use crate::sim::cluster::outcome::{Broken, Check};
@@ -169,6 +169,7 @@ impl History {
                 Replayed::Step(rows.parse().expect("the id of a step ends with a number"))
             }
             None if id == TIMER => Replayed::Timer,
+            None if id == FOUNDING => Replayed::Founding,
             None => Replayed::Command(&self.commands[id].1),
         }
     }

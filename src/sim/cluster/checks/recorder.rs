@@ -25,6 +25,7 @@ pub(crate) const WRITE: &str = "write-";
 pub(crate) const TIMER: &str = "timer";
 /// Begins the id of a migration's step, which ends with its number of rows.
 pub(crate) const STEP: &str = "step-";
+pub(crate) const FOUNDING: &str = "founding";
 
 /// One applied command.
 pub(crate) struct Entry {

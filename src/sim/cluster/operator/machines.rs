@@ -7,12 +7,12 @@ use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
 use super::settings::{PORT, SHARED_NAME};
-use crate::sim::cluster::app::NEW_RELEASE;
+use crate::sim::cluster::app::FILE_LABEL;
 use crate::sim::cluster::checks::copies::format_of;
 use crate::sim::cluster::checks::lineage::Attempt;
 use crate::sim::cluster::monitor::observe;
 use crate::sim::cluster::node::{Config, DIR, DISK_BYTES, Data, LOG, Node, Role, Run};
-use crate::sim::cluster::plan::Naming;
+use crate::sim::cluster::plan::{Builds, Naming};
 use crate::sim::cluster::site::Site;
 
 /// The time after which a node that was asked to stop is killed.
@@ -94,6 +94,16 @@ impl Site {
         }
     }
 
+    /// The program reads its release and its build from this name.
+    fn process_name(&self, node: &Node, config: &Config) -> String {
+        let release = config.release;
+        match self.setup.correct {
+            None => format!("{}{release}", config.build.prefix().unwrap_or_default()),
+            Some(Builds::One) => format!("{FILE_LABEL}{release}"),
+            Some(Builds::OnePerMachine) => format!("{FILE_LABEL}{release}-on-{node}"),
+        }
+    }
+
     /// Starts a node, unless it runs or a command is using its directory.
     pub(crate) fn start_with(&self, node: &Node, config: Config) {
         observe(self, node);
@@ -103,9 +113,7 @@ impl Site {
         let unusual =
             if config == self.config() { String::new() } else { format!(" with {config:?}") };
         self.note(format_args!("  start {node}{unusual}"));
-        let release = if config.is_upgraded { NEW_RELEASE } else { "node" };
-        let process =
-            node.machine.start([config.build.prefix().unwrap_or_default(), release].concat());
+        let process = node.machine.start(self.process_name(node, &config));
 
         let stored = format_of(&node.machine.disk(), LOG).map(|format| format.cluster);
         let attempt = Attempt {

@@ -9,6 +9,7 @@ use super::commands::{Saved, members};
 use super::remedies::{Remedy, awaited_member, host_to_decommission, supersede_command};
 use crate::operations::admin::{ChangeRequest, DecommissionStep, Request};
 use crate::sim::Rng;
+use crate::sim::cluster::app::Release;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, DIR, Node, Role};
@@ -79,8 +80,8 @@ impl<'a> Repairs<'a> {
             }
             Remedy::RestartFounders => self.restart_founders(text).await,
             Remedy::Upgrade => {
-                site.is_upgraded.set(true);
-                self.restart(|node| !node.config.borrow().is_upgraded).await
+                site.release.update(|release| release.max(Release::MOVES));
+                self.restart(|node| node.release() != site.release.get()).await
             }
             Remedy::CorrectBuild => self.restart(|node| node.build() != site.build.get()).await,
             Remedy::GiveUpLost => self.give_up_lost(node, text).await,

@@ -28,7 +28,7 @@ impl Site {
         Config {
             peers: self.listed().into_iter().map(Node::address).collect(),
             has_new_secret: self.has_new_secret.get(),
-            is_upgraded: self.is_upgraded.get(),
+            release: self.release.get(),
             build: self.build.get(),
             ..Config::default()
         }

@@ -21,6 +21,9 @@ const REMEDIES_MAX: usize = 30;
 /// The longest that a problem may last without a remedy that applies.
 const STUCK_AFTER: Duration = Duration::from_secs(45);
 
+/// The time in which a correct service must serve without any remedy.
+const CORRECT_AFTER: Duration = Duration::from_secs(20);
+
 /// The pause before a remedy that changed nothing is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(4);
 
@@ -104,7 +107,11 @@ async fn follow_remedies(site: &Site, calm_since: Duration, rng: &mut Rng) -> Re
                 continue;
             }
             tried_at.insert((node.index, remedy), now);
-            if repairs.apply(remedy, node, text).await {
+            if site.setup.correct.is_some() && now > calm_since + CORRECT_AFTER {
+                let class = format!("a correct service needs a remedy ({name})");
+                return Err(Check::Remedies.broken(class, describe(site, &complaints)));
+            }
+            if site.setup.correct.is_none() && repairs.apply(remedy, node, text).await {
                 let label = format!("{name}: {remedy:?}");
                 site.note(format_args!("that was for {node}, {label}"));
                 *site.outcome.borrow_mut().coverage.remedies.entry(label.clone()).or_default() += 1;

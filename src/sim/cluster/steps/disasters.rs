@@ -142,8 +142,7 @@ async fn restore_seed(site: &Site, saved: &Saved, rng: &mut Rng) -> Done {
 }
 
 pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
-    // A copy draws this, so that the pinned seeds keep their other restores.
-    let is_of_seed = rng.clone().fork().chance(200);
+    let is_of_seed = rng.chance(200);
     let saved = &pick_backup(site, rng).await?;
     if is_of_seed {
         return restore_seed(site, saved, rng).await;

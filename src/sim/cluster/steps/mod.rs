@@ -1,6 +1,7 @@
 //! The steps of a plan. Each ends in bounded time, whatever the steps beside it do to its nodes.
 
 mod circumstances;
+pub(super) mod correct_service;
 mod disasters;
 mod faults;
 mod faulty_release;
@@ -136,6 +137,8 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::FailBesideLaggard => circumstances::fail_beside_laggard(site, rng).boxed_local(),
         Action::ReuseName => circumstances::reuse_name(site, rng).boxed_local(),
         Action::FaultyRelease => faulty_release::roll_out(site, rng).boxed_local(),
+        Action::NextRelease => correct_service::next_release(site, rng).boxed_local(),
+        Action::RestoreAsTaken => correct_service::restore_as_taken(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),
     }
 }

@@ -6,11 +6,10 @@ use tokio::time::timeout;
 use super::{Done, MEMBERS_MAX, PATIENCE, becomes_ready, linger};
 use crate::operations::admin::{Answer, ChangeRequest, ClusterState, DecommissionStep, Request};
 use crate::sim::Rng;
-use crate::sim::cluster::app::MAIN;
+use crate::sim::cluster::app::{MAIN, Release};
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, Node, Role};
 use crate::sim::cluster::outcome::Check;
-use crate::sim::cluster::plan::GROUPS_MAX;
 use crate::sim::cluster::site::Site;
 
 /// Stops, changes and starts each node. The operator usually waits for one before it takes the next.
@@ -44,9 +43,9 @@ pub(super) async fn relocate(site: &Site, rng: &mut Rng) -> Done {
 }
 
 pub(super) async fn upgrade(site: &Site, rng: &mut Rng) -> Done {
-    site.is_upgraded.set(true);
+    site.release.set(Release::MOVES);
     let is_rolled_out = roll(site, site.shuffled(rng), rng, |_, _| {}).await;
-    let raise = Request::Raise { level: site.program.level() + 1 };
+    let raise = Request::Raise { level: site.program.level() + Release::MOVES.extra_level() };
     Some(if rng.chance(500) {
         let contact = site.contact(rng);
         if site.program.has_tables() {
@@ -59,10 +58,10 @@ pub(super) async fn upgrade(site: &Site, rng: &mut Rng) -> Done {
 }
 
 pub(super) async fn roll_back(site: &Site, rng: &mut Rng) -> Done {
-    if !site.is_upgraded.get() {
+    if site.release.get() == Release::FIRST {
         upgrade(site, rng).await;
     }
-    site.is_upgraded.set(false);
+    site.release.set(Release::FIRST);
     Some(roll(site, site.shuffled(rng), rng, |_, _| {}).await)
 }
 
@@ -178,7 +177,7 @@ pub(super) async fn snapshot(site: &Site, rng: &mut Rng) -> Done {
 
 pub(super) async fn create_group(site: &Site, rng: &mut Rng) -> Done {
     let kind = site.setup.layout.created?;
-    let group = GroupId::new(rng.between(1, GROUPS_MAX));
+    let group = GroupId::new(rng.between(1, site.setup.groups_max()));
     let node = site.contact(rng);
 
     let creating = node.call(move |host| async move { host.create(group, kind.name()).await });

@@ -7,12 +7,12 @@ use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
 use paxos::{Change, GroupId, Scrubbed, StateDir, StateFiles};
 use paxos_env::fs;
-use testkit::{PATIENCE, until_within};
+use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::sleep;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
 use crate::operations::scrub::{REPAIRED, reaches};
-use crate::support::groups::create;
+use crate::support::groups::{create, settled};
 use crate::support::operator::recover_group;
 use crate::support::simulation::simulate;
 
@@ -205,5 +205,42 @@ fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
 
         let report = recover_group(&site.nodes[0].host(), CREATED).await.unwrap();
         assert!(report.error.unwrap().contains("--allow-empty"));
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn group_whose_only_state_is_damaged_beside_an_empty_joiner_counts_as_lost() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN]).await;
+        site.cluster.settings_mut().group_replicas = 1;
+        site.restart(0).await;
+        create(&site.nodes[0].host(), [CREATED.number()], "sum").await;
+        let from = site.nodes[0].host().placement(CREATED).unwrap().voters[0];
+        let voter = site.nodes.iter().position(|node| node.id() == Some(from)).unwrap();
+        let host = site.nodes[voter].host();
+
+        add(&site.nodes[voter], CREATED, 1).await;
+        let dir = site.dir(voter, CREATED).await;
+        let replica = host.node::<DiskSum>(CREATED).await.unwrap();
+        replica.snapshot().await.unwrap();
+        replica.trim(None).await.unwrap();
+
+        let joiner = (voter + 1) % 3;
+        let to = site.nodes[joiner].id().unwrap();
+        site.cluster.stop(joiner).await;
+        settled(async || host.move_replica(CREATED, from, to).await).await.unwrap();
+        until_within(PATIENCE, "a joiner", || !replica.membership().joining().is_empty()).await;
+        // The catalog learns of the joiner meanwhile.
+        sleep(Duration::from_secs(3)).await;
+        dir.report(&ErrorKind::InvalidData.into());
+
+        let returned = site.cluster.open_with(joiner, open).await.unwrap().host();
+        let leader = async || returned.node::<DiskSum>(CREATED).await.ok()?.status().replica.leader;
+        eventually("the joiner to follow the damaged voter", leader).await;
+
+        let report = recover_group(&host, CREATED).await.unwrap();
+        assert_eq!(report.damaged, [from]);
+        assert_eq!(report.survivor, None);
     });
 }

@@ -6,6 +6,7 @@ mod fixtures;
 mod network;
 mod nodes;
 mod processes;
+mod restarts;
 mod slowness;
 
 use core::time::Duration;

@@ -50,7 +50,9 @@ impl Build {
     /// Identifies a set of builds that differ, as one more build for the first of their platforms.
     fn of_set(builds: &BTreeSet<u32>) -> Self {
         let mut digest = Digest::new();
-        builds.iter().for_each(|build| digest.write_u32(*build));
+        for build in builds {
+            digest.write_u32(*build);
+        }
         let platform = builds.first().map_or(0, |first| first >> PROGRAM_BITS);
         Self(platform << PROGRAM_BITS | (digest.finish() % (1 << PROGRAM_BITS)) as u32)
     }
@@ -145,11 +147,15 @@ impl ScheduledStep {
 
         let builds = peers.iter().filter_map(|peer| peer.build).chain([self.step.build]);
         let set = Build::of_set(&builds.map(|build| build.0).collect());
-        let is_new = set != self.last_build;
-        match self.decide_under(set, peers) {
-            Decision::Advance(_) if is_new && self.converts_writes => Decision::Pause,
-            Decision::Advance(_) if is_new && agreed != Some(set) => Decision::Compare(set),
-            decision => decision,
+        let decision = self.decide_under(set, peers);
+        if set == self.last_build || decision != Decision::Advance(set) {
+            decision
+        } else if self.converts_writes {
+            Decision::Pause
+        } else if agreed == Some(set) {
+            decision
+        } else {
+            Decision::Compare(set)
         }
     }
 
@@ -161,7 +167,9 @@ impl ScheduledStep {
             |peer: &&Peer| if peer.is_heard { peer.build.is_none() } else { !is_running };
         let Some(peer) = peers.iter().find(is_unknown) else { return Decision::Advance(build) };
 
-        let is_needed = !is_running && self.needs_pause_to_wait();
+        // A member that has just linked is about to announce its build.
+        let is_announcing = peer.is_linked && peer.build.is_none();
+        let is_needed = !is_running && !is_announcing && self.needs_pause_to_wait();
         self.pause_if(is_needed, peers, Decision::WaitForReturn(peer.id))
     }
 
@@ -282,6 +290,7 @@ mod tests {
         assert_eq!(running.decide(&[peer(Some(FIXED), false)], None), Decision::Advance(set));
         let restarting = [peer(Some(FIXED), true), peer(None, true)];
         assert_eq!(running.decide(&restarting, None), Decision::WaitForReturn(ID));
+        assert_eq!(running.decide(&restarting[1..], None), Decision::WaitForReturn(ID));
         assert_eq!(running.decide(&[peer(Some(Build(0x5000_0009)), true)], None), Decision::Pause);
     }
 

@@ -84,6 +84,8 @@ pub(crate) struct Shared {
     applied: AtomicU64,
     /// The slots up to this one are a replay.
     pub(crate) committed_at_start: Slot,
+    /// The log's clock at the start, in milliseconds.
+    pub(crate) clock_at_start: AtomicU64,
     /// The state machine's own applied slot at startup.
     pub(crate) included: OnceLock<Slot>,
     /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
@@ -192,6 +194,7 @@ impl Shared {
             transition: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
             committed_at_start: published.status.committed,
+            clock_at_start: AtomicU64::new(0),
             included: OnceLock::new(),
             call_started: AtomicU64::new(u64::MAX),
             sweep_delay: AtomicU64::new(0),

@@ -41,7 +41,9 @@ pub(super) fn check_at_startup(
     // A missing migration explains why rows do not fit, so it is named first.
     let history = History::check(schema, &state)?;
     // Blank tables show no history: it is still in the log, or arrives with a copy.
-    let has_past = state.slot > Slot::ZERO;
+    // But a main group of level 0 has no founding entry, and may have commands that it never stored.
+    let is_unfounded = !dir.is_of_created_group() && level_in(&levels) == 0;
+    let has_past = state.slot > Slot::ZERO || is_unfounded;
     if has_past {
         if !tables.is_empty() {
             history.check_has_retired(level_in(&levels))?;
@@ -52,7 +54,7 @@ pub(super) fn check_at_startup(
     check_rows(schema, &state, database.fingerprints())?;
     warn_if_renamed(&tables, &schema.table_names(), &state);
     if has_past {
-        check_levels_are_new(schema, &levels, &history)?;
+        check_levels_are_new(dir, schema, &levels, &history)?;
     }
     unique::check_releases_agree(schema, &levels, level_in(&levels), &tables)?;
     let indexes = index_build::verified(schema, &state)?;
@@ -223,7 +225,12 @@ fn check_none_is_dropped(schema: &Schema, earlier: &str, history: &History<'_>) 
 }
 
 /// Refuses a new migration at a level that the previous release supports, which would ignore its steps.
-fn check_levels_are_new(schema: &Schema, earlier: &str, history: &History<'_>) -> io::Result<()> {
+fn check_levels_are_new(
+    dir: &StateDir,
+    schema: &Schema,
+    earlier: &str,
+    history: &History<'_>,
+) -> io::Result<()> {
     let earlier_level = level_in(earlier);
     // This is a rollback, perhaps to a release that was skipped.
     if schema.level < earlier_level {
@@ -233,7 +240,17 @@ fn check_levels_are_new(schema: &Schema, earlier: &str, history: &History<'_>) -
     for declared in schema.migrations.iter().filter(|declared| declared.level <= earlier_level) {
         let name = declared.migration.name();
         let quoted = format!("{name:?}");
-        if !earlier.lines().any(|line| line == quoted) && !history.includes(name) {
+        if earlier.lines().any(|line| line == quoted) || history.includes(name) {
+            continue;
+        }
+
+        // A group that was created under a release without the migration meets it in a rollback.
+        if dir.is_of_created_group() && history.covers(name, declared.level) {
+            tracing::warn!(
+                "the migration {quoted} will not run in this group, which began at its level; if it \
+                 is new, give it and `TableApp::LEVEL` a level above {earlier_level}"
+            );
+        } else {
             return Err(unsupported(format!(
                 "this release adds the migration {quoted} at level {}, which the previous release \
                  supports without it; give it and `TableApp::LEVEL` a level above {earlier_level}, or if its \

@@ -75,6 +75,19 @@ impl Migrations for MigrationAccess {
         History::check(&view.schema, &view.state)?.check_raise(&store.dir, view.level)
     }
 
+    fn check_automatic_raise(&self) -> io::Result<()> {
+        let store = self.store()?;
+        let view = store.view();
+        let history = History::check(&view.schema, &view.state)?;
+        if !history.has_rows || !history.is_unrecorded(&store.dir, view.level) {
+            return Ok(());
+        }
+        history.check_has_retired(view.level).map_err(|doubt| {
+            let choice = "if the group was created after that release, run `paxosctl raise` for it";
+            io::Error::other(format!("{doubt}; or, {choice}"))
+        })
+    }
+
     fn begin_results(&self, slot: Slot) {
         let Ok(store) = self.store() else { return };
         let view = store.view();

@@ -3,6 +3,7 @@
 //! A reading is sent in answer to a heartbeat, so it needs no timer, and none piles up to go stale
 //! at a peer that is paused.
 
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use paxos_core::replica::Replica;
 use crate::runtime::driver::Driver;
 use crate::runtime::driver::log_time::{LogTime, Sample, Stamp};
 use crate::runtime::driver::upgrade::CLOCKS;
+use crate::runtime::shared::Shared;
 use crate::runtime::status::ClockStatus;
 use crate::runtime::wire::frame::{HostFrame, Reading};
 
@@ -36,7 +38,8 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    pub(super) fn new(replica: &Replica, now: Time) -> Self {
+    pub(super) fn new(replica: &Replica, shared: &Shared, now: Time) -> Self {
+        shared.clock_at_start.store(replica.log_clock().millis(), Ordering::Relaxed);
         Self {
             time: LogTime::new(replica.log_clock(), now),
             sent: BTreeMap::new(),

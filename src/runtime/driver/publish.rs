@@ -31,7 +31,7 @@ impl Driver {
         self.clear_no_snapshots(status.committed);
         self.clear_unsendable(status.trimmed);
 
-        let disagreeing = status.disagreeing.clone();
+        let mut disagreeing = status.disagreeing.clone();
         let repairing = status.repairing;
         let memberships = self.replica.memberships();
         let mut is_reconfigured = false;
@@ -63,14 +63,9 @@ impl Driver {
         let replica = self.id;
         log_repair(replica, previous.repairing, repairing);
 
+        disagreeing.retain(|known| !previous.disagreeing.contains(known));
         for (peer, disagreement) in disagreeing {
-            if !previous.disagreeing.contains(&(peer, disagreement)) {
-                tracing::warn!(
-                    replica = replica.number(),
-                    %peer,
-                    "ignoring {peer}: it {disagreement}"
-                );
-            }
+            tracing::warn!(replica = replica.number(), %peer, "ignoring {peer}: it {disagreement}");
         }
 
         // Notify watchers last, so that they find the change in the status.

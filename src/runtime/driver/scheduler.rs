@@ -55,6 +55,8 @@ pub(super) struct Scheduler {
     step_slot: Slot,
     next_timer_at: Time,
     last_step_at: Option<Time>,
+    /// The applied slot in the previous turn.
+    applied: Slot,
     /// The last decision about a step, which health shows.
     decision: Option<Decision>,
     pub(super) comparison: Option<Box<ResultComparison>>,
@@ -159,9 +161,32 @@ impl Driver {
 
         // The apply task wakes the driver, so the waits for it need no deadline.
         self.advance_timer(now);
-        if self.shared.applied() >= self.scheduler.step_slot && !self.scheduler.holds_commands() {
+        if self.knows_last_step(now) && !self.scheduler.holds_commands() {
             self.propose_migration_step(now);
         }
+    }
+
+    /// Returns whether the schedule follows every step in the log. A step names no migration, so one
+    /// that was decided for an earlier schedule could advance the next.
+    fn knows_last_step(&mut self, now: Time) -> bool {
+        let scheduler = &mut self.scheduler;
+        if scheduler.schedule.step.is_none() {
+            return false;
+        }
+        if scheduler.step_slot == Slot::ZERO {
+            // A former leader may have proposed one.
+            scheduler.step_slot = self.replica.next_slot().map_or(Slot::ZERO, Slot::previous);
+        }
+
+        // The schedule of a slot that was applied during this turn arrives in the next.
+        let earlier = core::mem::replace(&mut scheduler.applied, self.shared.applied());
+        let knows = earlier >= scheduler.step_slot;
+        if !knows && scheduler.applied >= scheduler.step_slot {
+            self.shared.wake();
+        } else if !knows {
+            scheduler.wake_by(now.after(self.config.election_timeout));
+        }
+        knows
     }
 
     /// Returns whether the state can be trusted, and the log can take an entry.

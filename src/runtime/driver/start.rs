@@ -130,7 +130,7 @@ impl Driver {
             hosted: None,
             main_link: None,
             turns: Turns::default(),
-            clock_watch: ClockWatch::new(&replica, now),
+            clock_watch: ClockWatch::new(&replica, &shared, now),
             shared,
             clock,
             replica,

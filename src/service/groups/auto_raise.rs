@@ -1,9 +1,11 @@
 //! Raises a group's level once a rolling upgrade has ended. See [`crate::Settings::auto_raise`].
 
 use core::time::Duration;
+use std::io;
 
 use tokio::time::sleep;
 
+use crate::base::blocking::spawn_blocking;
 use crate::base::problem::Problem;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::Client;
@@ -31,6 +33,20 @@ pub(crate) fn start<M: StateMachine>(node: &Node<M>) {
     });
 }
 
+async fn raise<M: StateMachine>(
+    client: &Client<M>,
+    shared: &Shared,
+    level: u32,
+) -> Result<(), RaiseError> {
+    if let Some(migrations) = shared.migrations() {
+        client.barrier().await.map_err(RaiseError::Client)?;
+        let checked = spawn_blocking(move || migrations.check_automatic_raise()).await;
+        let checked = checked.map_err(io::Error::from).flatten();
+        checked.map_err(|error| RaiseError::Migration(error.to_string()))?;
+    }
+    client.raise(level).await.map(drop)
+}
+
 async fn raise_when_supported<M: StateMachine>(client: &Client<M>, shared: &Shared) {
     let wanted = shared.raisable_level();
     while !shared.level().covers(wanted) {
@@ -38,7 +54,7 @@ async fn raise_when_supported<M: StateMachine>(client: &Client<M>, shared: &Shar
         let is_supported = shared.common_level().is_some_and(|level| level.covers(wanted));
         if is_leader
             && is_supported
-            && let Err(error) = client.raise(wanted.machine).await
+            && let Err(error) = raise(client, shared, wanted.machine).await
         {
             tracing::debug!(%error, "cannot raise the level yet");
             if let RaiseError::Migration(cause) = error {

@@ -94,8 +94,11 @@ impl<M: StateMachine> Founder<M> {
         let deadline = Instant::now() + HOLD_TIMEOUT;
         if let Some(founding) = shared.founding.get() {
             self.raise_tables(founding, deadline).await;
-            self.record(founding).await;
+            if shared.level().machine > 0 {
+                self.record(founding).await;
+            }
             shared.level_hold.set(false);
+            self.record_first_level_of_zero(founding, deadline).await;
         }
         if self.is_first_start {
             self.raise_when_announced(deadline).await;
@@ -139,10 +142,6 @@ impl<M: StateMachine> Founder<M> {
 
     /// Commits the entry of rule W7, unless a member would ignore it.
     async fn record(&self, founding: &Founding) {
-        if self.shared.level().machine == 0 && self.groups.is_none() {
-            return;
-        }
-
         let groups = self.groups.as_ref().and_then(Weak::upgrade);
         let hosts = groups.map(|groups| Arc::clone(&groups.hosts));
         let ignores_entry = |shared: &Shared| shared.published(|own| own.has_peer_without_founding);
@@ -151,6 +150,16 @@ impl<M: StateMachine> Founder<M> {
                 Ok(_) | Err(ClientError::Rejected(Rejection::TooLarge { .. })) => return,
                 Err(_) => sleep(POLL_PAUSE).await,
             }
+        }
+    }
+
+    /// No command depends on this record, so it waits until each member's release is known.
+    async fn record_first_level_of_zero(&self, founding: &Founding, deadline: Instant) {
+        while self.shared.level().machine == 0 && self.groups.is_some() {
+            if self.shared.common_level().is_some() {
+                return self.record(founding).await;
+            }
+            sleep(if Instant::now() < deadline { POLL_PAUSE } else { RETRY_PAUSE }).await;
         }
     }
 

@@ -368,7 +368,13 @@ impl Runner {
 
         if state.node().is_none() {
             let conflict = conflict::lost(&self.parts.disputes).await;
-            return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
+            return Err(conflict::concede(
+                &state,
+                &self.opened.directory,
+                &self.settings,
+                conflict,
+            )
+            .await);
         }
 
         let running = state.started().await?;
@@ -382,7 +388,7 @@ impl Runner {
                 groups.host.shutdown().await;
             }
             conflict = conflict::lost(&self.parts.disputes) => {
-                return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
+                return Err(conflict::concede(&state, &self.opened.directory, &self.settings, conflict).await);
             }
             _ = running.stopped() => sleep(LAST_ANSWER_DELAY).await,
             () = catching_up => {}

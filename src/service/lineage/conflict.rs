@@ -5,20 +5,23 @@ use core::time::Duration;
 use std::sync::{Arc, PoisonError};
 
 use futures::future::join_all;
+use paxos_transport_quic::ControlEndpoint;
 use tokio::time::timeout;
 
 use crate::runtime::shared::{LINKS_KEPT, Shared};
 use crate::service::blocking::blocking;
-use crate::service::control::exchange;
+use crate::service::control::{exchange, network};
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
 use crate::service::lineage::Disputes;
 use crate::service::lineage::advice::Advice;
-use crate::service::protocol::description::Description;
+use crate::service::protocol::description::{Description, View};
 use crate::service::protocol::message::Request;
+use crate::service::protocol::orders::millis_of_floor;
 use crate::service::protocol::profile::Rival;
 use crate::service::protocol::waiting::Waiting;
 use crate::service::state::{Phase, State};
+use crate::settings::Settings;
 
 /// How long a node that stops tries to tell the other members.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -57,23 +60,8 @@ pub(crate) async fn lost(disputes: &Disputes) -> Conflict {
     conflict.clone().expect("the wait ends with a conflict")
 }
 
-/// Keeps the directory from starting again, tells the other members, and returns the error with
-/// which the node stops.
-pub(crate) async fn concede(
-    state: &State,
-    directory: &Arc<Directory>,
-    conflict: Conflict,
-) -> ServiceError {
-    let view = state.view().expect("only a member has conflicts");
-    let connected = state.connected();
-    let mut replicas = Vec::new();
-    if let Some(groups) = state.groups.get() {
-        replicas.extend(groups.host.started().into_iter().map(|(_, shared)| shared));
-        groups.close();
-        groups.host.abort();
-    }
-
-    let cause = match &conflict {
+fn describe(conflict: &Conflict, view: &View, directory: &Directory) -> String {
+    match conflict {
         Conflict::Cluster { winner, is_ordered: true } => format!(
             "this node belongs to cluster {}, which an operator has replaced with cluster {} at {}",
             view.cluster,
@@ -93,7 +81,27 @@ pub(crate) async fn concede(
             view.replica,
             address.escape_debug()
         ),
-    };
+    }
+}
+
+/// Keeps the directory from starting again, tells the other members, and returns the error with
+/// which the node stops.
+pub(crate) async fn concede(
+    state: &State,
+    directory: &Arc<Directory>,
+    settings: &Settings,
+    conflict: Conflict,
+) -> ServiceError {
+    let view = state.view().expect("only a member has conflicts");
+    let connected = state.connected();
+    let mut replicas = Vec::new();
+    if let Some(groups) = state.groups.get() {
+        replicas.extend(groups.host.started().into_iter().map(|(_, shared)| shared));
+        groups.close();
+        groups.host.abort();
+    }
+
+    let cause = describe(&conflict, &view, directory);
     let error = directory.conflict_error(&cause);
     state.phase.send_replace(Phase::Waiting(Waiting::new("conflict", error.to_string())));
 
@@ -111,13 +119,20 @@ pub(crate) async fn concede(
             tracing::error!(%error, "cannot record the order");
         }
 
+        // The replicas' port has closed with them.
+        let credentials = state.endpoint.credentials().clone();
+        let Ok(dialer) = ControlEndpoint::dialer_with(credentials, network::options(settings))
+        else {
+            return error;
+        };
+
         let bound_in = is_ordered.then_some(view.membership.epoch());
-        let reporting = report_idle_stop(state, &replicas, address.clone());
+        let reporting = report_idle_stop(state, &dialer, &replicas, address.clone());
         let request = Request::Concede { cluster: view.cluster, winner, address, bound_in };
         let members = view.membership.members().filter(|member| connected.contains(&member.id));
         let notices = members
             .filter_map(|member| member.addresses.first())
-            .map(|address| exchange::call(&state.endpoint, address, &request, NOTICE_TIMEOUT));
+            .map(|address| exchange::call(&dialer, address, &request, NOTICE_TIMEOUT));
         drop(timeout(NOTICE_TIMEOUT, join_all(notices)).await);
         if is_ordered && recorded.is_ok() {
             drop(timeout(REPORT_TIMEOUT, reporting).await);
@@ -126,20 +141,30 @@ pub(crate) async fn concede(
     error
 }
 
-/// Tells the node at `winner` if this process has taken no client's command. Rule J17.
-async fn report_idle_stop(state: &State, replicas: &[Arc<Shared>], winner: String) -> Option<()> {
+/// Tells the node at `winner` if this one has taken no client's command since the recovery. Rule J17.
+async fn report_idle_stop(
+    state: &State,
+    dialer: &ControlEndpoint,
+    replicas: &[Arc<Shared>],
+    winner: String,
+) -> Option<()> {
     let groups = state.groups.get()?;
     groups.host.stopped().await;
 
     let links = groups.hosts.links_so_far.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let mut replicas = replicas.iter().chain([&groups.hosts]);
-    let is_idle = replicas.all(|shared| !shared.has_taken_commands.load(Ordering::Relaxed));
-    if !is_idle || links.len() >= LINKS_KEPT {
+    let recovered = exchange::describe(dialer, &winner, None).await.ok()?;
+    let recovered_at = millis_of_floor(recovered.lineage()?.round_floor);
+    // Only the log's clock shows what an earlier process may have taken.
+    let is_idle = |shared: &Arc<Shared>| {
+        !shared.has_taken_commands.load(Ordering::Relaxed)
+            && shared.clock_at_start.load(Ordering::Relaxed) <= recovered_at
+    };
+    if !replicas.iter().chain([&groups.hosts]).all(is_idle) || links.len() >= LINKS_KEPT {
         return None;
     }
 
     let mut own = state.describe();
     own.profile.as_mut()?.stopped_idle = Some(links);
     let caller = (state.own_address(&own)?, Box::new(own));
-    exchange::describe(&state.endpoint, &winner, Some(caller)).await.ok().map(drop)
+    exchange::describe(dialer, &winner, Some(caller)).await.ok().map(drop)
 }

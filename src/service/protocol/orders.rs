@@ -22,6 +22,12 @@ pub(crate) const ROUND_FLOOR_MIN: u64 = 1 << 24;
 /// Keeps a token within 63 bits, whatever the clock says.
 const ROUND_FLOOR_MAX: u64 = 1 << 46;
 
+/// Returns the wall time at which a floor was set, if the clock was right.
+pub(crate) fn millis_of_floor(floor: u64) -> u64 {
+    let elapsed = floor.saturating_mul(MILLIS_PER_ROUND.unsigned_abs());
+    elapsed.saturating_add(FLOOR_EPOCH_MILLIS.unsigned_abs())
+}
+
 /// Returns a round above those used since the floor `previous`, given the wall time. Rule B12.
 pub(crate) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
     let elapsed = now_millis.saturating_sub(FLOOR_EPOCH_MILLIS) / MILLIS_PER_ROUND;
@@ -43,7 +49,7 @@ pub(crate) struct Order {
     pub(crate) is_explicit: bool,
     /// Where to deliver an explicit order.
     pub(crate) addresses: Vec<String>,
-    /// Where the cluster was found leading despite this recovery.
+    /// Where the cluster was found leading despite this recovery, until rule J17 ends that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) contest: Option<String>,
     /// The incarnations that were found leading. It is empty if one of them is unknown.
@@ -80,9 +86,9 @@ impl Order {
         self.survivor.is_none() && !self.is_explicit
     }
 
-    /// Returns the address of the contest, unless an explicit order or rule J17 has ended it.
+    /// Returns the address of the contest, unless an explicit order has ended it.
     pub(crate) fn open_contest(&self) -> Option<&String> {
-        self.contest.as_ref().filter(|_| !self.is_explicit && !self.has_stopped_idle())
+        self.contest.as_ref().filter(|_| !self.is_explicit)
     }
 
     /// Returns whether the leaders have stopped without a write, and all that they had a path to.
@@ -126,6 +132,10 @@ impl Order {
         let new = other.idle.into_iter().filter(|(member, _)| !self.idle.contains_key(member));
         let new: Vec<_> = new.take(room).collect();
         self.idle.extend(new);
+        // After a rollback, release 0.1.6 would take it for an open one.
+        if self.has_stopped_idle() {
+            self.contest = None;
+        }
     }
 }
 

@@ -348,18 +348,34 @@ fn refusal_of_a_recovered_node_needs_an_order_even_after_the_old_majority_has_st
     });
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum OldWrite {
+    None,
+    BeforeARestart,
+    AfterContact,
+}
+
 /// Recovers node 0, and lets the lost nodes return while it is down. Returns a node that has joined it.
-async fn return_during_a_reboot(site: &Site, takes_write: bool) -> Vec<AppNode<Words>> {
+async fn return_during_a_reboot(site: &Site, write: OldWrite) -> Vec<AppNode<Words>> {
     stop(&site.founded().await).await;
     recover(site, 0);
     let survivor = site.open_ready(0).await;
     let mut nodes = join_all((3..=4).map(|node| site.open_ready(node))).await;
-    eventually(|| nodes.iter().all(|node| voters(node) == 3)).await;
+    let has_joined = |node: &AppNode<Words>| node.membership().unwrap().voters().len() == 3;
+    eventually("three voters", async || nodes.iter().all(has_joined).then_some(())).await;
 
     stop(&[survivor]).await;
+    if write == OldWrite::BeforeARestart {
+        stop(&nodes).await;
+        let old = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        say(&old[1], "unseen").await;
+        stop(&old).await;
+        nodes = join_all((3..=4).map(|node| site.open_ready(node))).await;
+    }
+
     let old = join_all((1..=2).map(|node| site.open_ready(node))).await;
     reports(&nodes[0], "requests are refused").await;
-    if takes_write {
+    if write == OldWrite::AfterContact {
         say(&old[1], "late").await;
     }
 
@@ -374,12 +390,13 @@ async fn return_during_a_reboot(site: &Site, takes_write: bool) -> Vec<AppNode<W
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn refusal_of_a_recovered_cluster_ends_only_if_the_old_nodes_have_taken_no_write() {
-    for takes_write in [false, true] {
+    for write in [OldWrite::None, OldWrite::BeforeARestart, OldWrite::AfterContact] {
         simulate(async move {
             let site = Site::new().await;
-            let nodes = return_during_a_reboot(&site, takes_write).await;
+            let nodes = return_during_a_reboot(&site, write).await;
             for node in &nodes {
-                assert_eq!(node.execute("new".to_owned()).await.is_err(), takes_write);
+                let serves = node.execute("new".to_owned()).await.is_ok();
+                assert_eq!(serves, write == OldWrite::None, "{write:?}");
             }
         });
     }
@@ -400,6 +417,7 @@ fn contest_ends_only_once_every_linked_incarnation_has_reported() {
     ] {
         lineage.add(order);
         assert_eq!(lineage.open_contest().is_some(), is_open, "{lineage:?}");
+        assert_eq!(lineage.orders[0].contest.is_some(), is_open, "release 0.1.6 reads only this");
     }
 }
 

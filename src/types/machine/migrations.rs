@@ -49,6 +49,9 @@ pub trait Migrations: fmt::Debug + Send + Sync {
     /// Fails if a raise would skip a migration, or take another for it. Blocks on the disk.
     fn check_raise(&self) -> io::Result<()>;
 
+    /// Also refuses a raise that only an operator can know to be right. Blocks on the disk.
+    fn check_automatic_raise(&self) -> io::Result<()>;
+
     /// Begins to hash what the current migration gives for the current rows, in the background.
     fn begin_results(&self, slot: Slot);
 

@@ -10,6 +10,7 @@ mod map;
 mod migrations;
 mod model;
 mod nearby_panics;
+mod new_groups;
 mod panic_rollouts;
 mod panic_waits;
 mod panics;

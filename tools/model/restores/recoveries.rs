@@ -29,7 +29,7 @@ pub(crate) struct Aftermath {
     restarts: u8,
     /// Whether a recovered cluster has recorded that it found the old one leading.
     is_contested: bool,
-    /// Whether it has taken a write since then, or since the start of that leader.
+    /// Whether it has taken a write since the recovery.
     has_write: bool,
     /// Whether its machines have all started together since the recovery, and have had no mishap.
     is_clean: bool,
@@ -59,15 +59,15 @@ pub(crate) fn old_cluster_steps(world: &World, steps: &mut Steps) {
     for machines in running.subsets().filter(|_| world.aftermath.restarts < RESTARTS_MAX) {
         let mut next = *world;
         for at in machines.iter() {
-            next.processes[at] =
-                Process { boot: world.processes[at].boot + 1, ..Process::default() };
+            // The log's clock shows an earlier write.
+            let has_taken_write = world.aftermath.has_write;
+            let boot = world.processes[at].boot + 1;
+            next.processes[at] = Process { boot, has_taken_write, ..Process::default() };
         }
 
         let aftermath = &mut next.aftermath;
         aftermath.restarts += 1;
-        aftermath.is_clean = machines == running && !aftermath.is_contested;
-        // The recovery has given up what earlier processes took before any contact.
-        aftermath.has_write &= !aftermath.is_clean && has_kept_leader(world, machines);
+        aftermath.is_clean = machines == running && !aftermath.is_contested && !aftermath.has_write;
         steps.push((Step::Restart(machines), Ok(linked(next))));
     }
 
@@ -77,10 +77,6 @@ pub(crate) fn old_cluster_steps(world: &World, steps: &mut Steps) {
         next.aftermath = Aftermath { has_write: true, is_clean: false, ..world.aftermath };
         steps.push((Step::Write { at }, Ok(next)));
     }
-}
-
-fn has_kept_leader(world: &World, restarted: Set) -> bool {
-    world.aftermath.is_contested || world.leader(OLD).is_some_and(|leader| !restarted.has(leader))
 }
 
 /// Gives an order to all running members of a cluster.

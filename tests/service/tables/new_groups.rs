@@ -1,0 +1,178 @@
+//! Groups that are created at any point in the life of a migration, and builds that differ.
+
+use futures::future::join_all;
+use paxos::tables::{
+    AnyTable, ForEachRow, Migration, Retired, Table, TableApp, Tables, Transaction,
+};
+use paxos::{AppNode, Context, GroupId, Kinds, Opener, TestCluster};
+use testkit::{PATIENCE, eventually, until_within};
+use tokio::time::sleep;
+
+use super::cluster::cause;
+use super::hotel::AUDIT_TIME;
+use crate::support::simulation::simulate;
+
+const GROUP: GroupId = GroupId::new(1);
+const COUNTS: Table<u8, u32> = Table::new("counts");
+const DOUBLE: &dyn Migration =
+    &ForEachRow::new("double", 10, COUNTS, |tx, key, count| tx.insert(COUNTS, &key, &(count * 2)));
+const TRIPLE: &dyn Migration =
+    &ForEachRow::new("double", 10, COUNTS, |tx, key, count| tx.insert(COUNTS, &key, &(count * 3)));
+
+const FIRST: u8 = 0;
+const DOUBLING: u8 = 1;
+/// Another build of the same source.
+const REBUILT: u8 = 2;
+/// A build with another function under the same name.
+const TRIPLING: u8 = 3;
+const RETIRING: u8 = 4;
+
+/// Each release counts as a build.
+struct Counts<const RELEASE: u8>;
+
+type Host<const RELEASE: u8> = AppNode<Tables<Counts<RELEASE>>>;
+
+impl<const RELEASE: u8> TableApp for Counts<RELEASE> {
+    type Command = (u8, u32);
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS];
+
+    fn apply(tx: &mut Transaction, _: &Context, (key, count): (u8, u32)) -> Result<(), ()> {
+        tx.insert(COUNTS, &key, &count);
+        Ok(())
+    }
+
+    fn level() -> u32 {
+        if RELEASE == FIRST { 0 } else { 10 }
+    }
+
+    fn migrations() -> Vec<&'static dyn Migration> {
+        match RELEASE {
+            FIRST => Vec::new(),
+            TRIPLING => vec![TRIPLE],
+            RETIRING => vec![const { &Retired::new("double", 10) }],
+            _ => vec![DOUBLE],
+        }
+    }
+}
+
+async fn start<const RELEASE: u8>(cluster: &TestCluster, index: usize) -> Host<RELEASE> {
+    let kinds = Kinds::new().tables::<Counts<RELEASE>>("counts");
+    let opener = Opener::new(cluster.settings(index)).kinds(kinds);
+    let node = opener.tables::<Counts<RELEASE>>().await.unwrap();
+    node.ready().await.unwrap();
+    node
+}
+
+async fn found<const RELEASE: u8>() -> (TestCluster, Vec<Host<RELEASE>>) {
+    let cluster = TestCluster::new(3).unwrap();
+    let nodes = join_all((0..3).map(|index| start(&cluster, index))).await;
+    (cluster, nodes)
+}
+
+async fn replace<const OLD: u8, const NEW: u8>(
+    cluster: &TestCluster,
+    index: usize,
+    node: &Host<OLD>,
+) -> Host<NEW> {
+    node.shutdown().await.unwrap();
+    start(cluster, index).await
+}
+
+async fn create_with_a_row<const RELEASE: u8>(node: &Host<RELEASE>) {
+    eventually("a group", async || node.host().create(GROUP, "counts").await.ok()).await;
+    let write = async || {
+        let group = node.host().group::<Tables<Counts<RELEASE>>>(GROUP).await.ok()?;
+        group.execute((1, 7)).await.ok()
+    };
+    eventually("a write", write).await.unwrap();
+}
+
+/// Checks that the node's replica has the row, is past the migration and agrees with the others.
+async fn assert_needs_no_migration<const RELEASE: u8>(node: &Host<RELEASE>) {
+    let read = async || {
+        let group = node.host().group::<Tables<Counts<RELEASE>>>(GROUP).await.ok()?;
+        group
+            .read(|view| (view.level(), view.has_migrated(DOUBLE), view.get(COUNTS, &1)))
+            .await
+            .ok()
+    };
+    assert_eq!(eventually("a read", read).await, (10, true, Some(7)));
+
+    sleep(AUDIT_TIME).await;
+    assert!(!node.prometheus().contains("divergence_alarm"));
+}
+
+/// **W7** A new group on tables records in its log that it needs no migration up to its first level.
+#[test]
+fn w7_group_that_is_created_without_one_host_needs_no_retired_migration() {
+    simulate(async {
+        let (cluster, nodes) = found::<RETIRING>().await;
+        nodes[2].shutdown().await.unwrap();
+        create_with_a_row(&nodes[0]).await;
+
+        assert_needs_no_migration(&nodes[0]).await;
+        assert_needs_no_migration(&start::<RETIRING>(&cluster, 2).await).await;
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn group_that_is_created_while_a_migration_retires_runs_under_both_releases() {
+    simulate(async {
+        let (cluster, old) = found::<DOUBLING>().await;
+        let new: Host<RETIRING> = replace(&cluster, 0, &old[0]).await;
+        create_with_a_row(&new).await;
+        assert_needs_no_migration(&new).await;
+        assert_needs_no_migration(&old[1]).await;
+
+        let rolled_back: Host<DOUBLING> = replace(&cluster, 0, &new).await;
+        assert_needs_no_migration(&rolled_back).await;
+        let upgraded: Host<RETIRING> = replace(&cluster, 1, &old[1]).await;
+        assert_needs_no_migration(&upgraded).await;
+    });
+}
+
+/// Raises two nodes of one build and a third of `OTHER`, which have one row.
+async fn raise_beside<const OTHER: u8>() -> (TestCluster, [Host<DOUBLING>; 2], Host<OTHER>) {
+    let (cluster, old) = found::<FIRST>().await;
+    old[0].execute((1, 7)).await.unwrap().unwrap();
+
+    let nodes = [replace(&cluster, 0, &old[0]).await, replace(&cluster, 1, &old[1]).await];
+    let other = replace(&cluster, 2, &old[2]).await;
+    eventually("the raise", async || nodes[0].node()?.raise_level(10).await.ok()).await;
+    (cluster, nodes, other)
+}
+
+async fn count<const RELEASE: u8>(node: &Host<RELEASE>) -> Option<u32> {
+    node.read(|view| view.get(COUNTS, &1)).await.ok()?
+}
+
+#[test]
+fn migration_runs_on_separate_builds_of_one_function() {
+    simulate(async {
+        let (_cluster, _nodes, rebuilt) = raise_beside::<REBUILT>().await;
+        eventually("the new row", async || count(&rebuilt).await.filter(|count| *count == 14))
+            .await;
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn migration_changes_no_row_while_two_builds_give_other_results() {
+    simulate(async {
+        let (cluster, nodes, other) = raise_beside::<TRIPLING>().await;
+        let causes = || {
+            let of_others = nodes.iter().map(|node| cause(node, "migration_waiting"));
+            of_others.chain([cause(&other, "migration_waiting")]).flatten()
+        };
+        until_within(PATIENCE, "the warning", || causes().any(|cause| cause.contains("differ")))
+            .await;
+        assert_eq!([count(&nodes[0]).await, count(&other).await], [Some(7); 2]);
+
+        let corrected: Host<REBUILT> = replace(&cluster, 2, &other).await;
+        eventually("the new row", async || count(&corrected).await.filter(|count| *count == 14))
+            .await;
+    });
+}

@@ -130,8 +130,8 @@ impl LeaseTerms {
     ///
     /// The limit applies to the system clock, not just the oscillator. A time daemon that slews the
     /// clock adds its own rate, which for some daemons defaults to 100,000 ppm. Account for the
-    /// effects of virtualization too. A clock that stops while the machine is suspended satisfies
-    /// no limit.
+    /// effects of virtualization too. A clock that stops while a hypervisor pauses the machine
+    /// satisfies no limit.
     ///
     /// # Errors
     ///

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 /// Looks up `host:port`. Blocks, unless the process is simulated.
 pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
@@ -11,6 +12,16 @@ pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     }
 
     Ok(name.to_socket_addrs()?.collect())
+}
+
+/// Returns how long a lookup takes, if the process is simulated and that is any time at all.
+pub fn simulated_delay() -> Option<Duration> {
+    #[cfg(feature = "sim")]
+    if let Some(process) = crate::sim::current() {
+        return Some(process.lookup_delay()).filter(|delay| !delay.is_zero());
+    }
+
+    None
 }
 
 /// Returns a text that identifies the machine and its current boot. Fails outside Linux.

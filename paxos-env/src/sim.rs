@@ -26,6 +26,11 @@ pub trait Process: Send + Sync {
     /// Looks up `host:port`.
     fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>>;
 
+    /// Returns how long a lookup takes.
+    fn lookup_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Identifies the machine and its current boot.
     fn boot_id(&self) -> String;
 }

@@ -26,6 +26,7 @@ use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::identity::{Form, Identity};
 use crate::limits::Limits;
+use crate::resolve::Resolver;
 use crate::send_errors::SendErrors;
 use crate::tcp;
 use crate::tls::{Roster, SharedRoster};
@@ -49,6 +50,7 @@ struct ConnectorState {
     /// The QUIC endpoints. Empty if the nodes are dialled over TCP.
     endpoints: Vec<Endpoint>,
     send_errors: SendErrors,
+    resolver: Resolver,
 }
 
 impl fmt::Debug for QuicConnector {
@@ -141,7 +143,9 @@ impl QuicConnector {
         let roster = SharedRoster::new(roster, Form::Certificate);
         let order = nodes.iter().map(|node| node.id).collect();
         let expiry = ExpiryWatch::start(&identity, "client".into());
-        let state = Arc::new(ConnectorState { identity, roster, limits, endpoints, send_errors });
+        let resolver = Resolver::default();
+        let state =
+            Arc::new(ConnectorState { identity, roster, limits, endpoints, send_errors, resolver });
         Ok(Self { state, order, _expiry: expiry })
     }
 }
@@ -163,16 +167,17 @@ impl ClientConnector for QuicConnector {
 
 impl ConnectorState {
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, Close> {
-        let Self { identity, roster, limits, endpoints, send_errors } = self;
+        let Self { identity, roster, limits, endpoints, send_errors, resolver } = self;
         if endpoints.is_empty() {
             let dial = |remote| tcp::client::dial(identity, roster, limits, to, remote);
-            let link = dial::first_that_answers(roster, to, dial).await?;
+            let link = dial::first_that_answers(resolver, roster, to, dial).await?;
             return Ok(Box::new(link));
         }
 
-        let connection =
-            dial::reach(identity, roster, limits, endpoints, send_errors, to, Purpose::Client)
-                .await?;
+        let config = dial::quic_config(identity, roster, limits, to, Purpose::Client)?;
+        let dial =
+            |remote| dial::connect_to(endpoints, send_errors, limits, config.clone(), remote);
+        let connection = dial::first_that_answers(resolver, roster, to, dial).await?;
         let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
         let streams =
             streams.map_err(|_| Close::lost("timed out opening a stream to the node"))??;

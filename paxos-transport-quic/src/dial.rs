@@ -1,6 +1,6 @@
 //! Connects to a peer's addresses, and computes the backoff between attempts.
 //!
-//! Names are resolved on every attempt, so a replica can move. The backoff uses decorrelated jitter
+//! Names are looked up again for every attempt, so a replica can move. The backoff uses decorrelated jitter
 //! (M. Brooker, "Exponential Backoff And Jitter").
 
 use core::future::poll_fn;
@@ -20,7 +20,7 @@ use crate::close::Close;
 use crate::endpoint::{self, Purpose};
 use crate::identity::Identity;
 use crate::limits::Limits;
-use crate::resolve;
+use crate::resolve::Resolver;
 use crate::send_errors::SendErrors;
 use crate::tls::{self, SharedRoster};
 use crate::wire::Code;
@@ -83,21 +83,6 @@ impl Failures {
     }
 }
 
-/// Connects over QUIC to the first address that authenticates as `replica`.
-pub(crate) async fn reach(
-    identity: &Identity,
-    roster: &SharedRoster,
-    limits: &Limits,
-    endpoints: &[Endpoint],
-    send_errors: &SendErrors,
-    replica: ReplicaId,
-    purpose: Purpose,
-) -> Result<quinn::Connection, Close> {
-    let config = quic_config(identity, roster, limits, replica, purpose)?;
-    let dial = |remote| connect_to(endpoints, send_errors, limits, config.clone(), remote);
-    first_that_answers(roster, replica, dial).await
-}
-
 /// Returns the configuration for dialling `replica` over QUIC.
 pub(crate) fn quic_config(
     identity: &Identity,
@@ -120,11 +105,12 @@ pub(crate) fn quic_config(
 
 /// Dials the IP addresses of a replica until there is a connection.
 pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
+    resolver: &Resolver,
     roster: &SharedRoster,
     replica: ReplicaId,
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
-    first_name(roster, replica, |name| dial_name(name, &dial)).await
+    first_name(roster, replica, |name| dial_name(resolver, name, &dial)).await
 }
 
 /// Dials a replica's addresses, unresolved, until there is a connection.
@@ -190,10 +176,11 @@ fn combine(earlier: Option<Close>, close: Close) -> Close {
 
 /// Dials each socket address of one name in turn.
 async fn dial_name<C, D: Future<Output = Result<C, Close>>>(
+    resolver: &Resolver,
     name: String,
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
-    let addresses = resolve::lookup(&name).await;
+    let addresses = resolver.lookup(&name).await;
     let name = name.escape_debug().to_string();
     let addresses = addresses
         .map_err(|error| Close::lost(format!("address {name} cannot be resolved: {error}")))?;

@@ -8,6 +8,7 @@ use crate::carrier::Carrier;
 use crate::close::Close;
 use crate::connection::Connection;
 use crate::endpoint::Purpose;
+use crate::limits::Limits;
 use crate::peer::Peer;
 use crate::port::{Port, Route};
 use crate::shared::Shared;
@@ -27,11 +28,14 @@ pub(crate) async fn connect(
             dial::first_name(roster, peer.id, |name| dialer.over_port(port, name)).await
         }
         (None, Carrier::Quic) => {
-            dial::first_that_answers(roster, peer.id, |remote| dialer.over_quic(remote)).await
+            dial::first_that_answers(&shared.resolver, roster, peer.id, |remote| {
+                dialer.over_quic(remote, &shared.limits)
+            })
+            .await
         }
         (None, Carrier::Tcp | Carrier::TcpPlain) => {
             let attempt = |remote| dialer.over_stream(Target::Tcp(remote));
-            dial::first_that_answers(roster, peer.id, attempt).await
+            dial::first_that_answers(&shared.resolver, roster, peer.id, attempt).await
         }
     }
 }
@@ -54,10 +58,12 @@ impl Dialer<'_> {
 
     async fn over_route(self, route: Route<'_>) -> Result<Connection, Close> {
         match route {
-            Route::Quic(remotes) => {
+            Route::Quic(remotes, limits) => {
+                let limits = &*limits;
                 let mut attempts = Vec::new();
                 for remote in remotes {
-                    attempts.push(async move { self.over_quic(remote).await.map_err(Some) });
+                    attempts
+                        .push(async move { self.over_quic(remote, limits).await.map_err(Some) });
                 }
                 let unresolved = || Close::lost("its name resolves to nothing");
                 dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))
@@ -72,9 +78,9 @@ impl Dialer<'_> {
         }
     }
 
-    async fn over_quic(self, remote: SocketAddr) -> Result<Connection, Close> {
+    async fn over_quic(self, remote: SocketAddr, own_limits: &Limits) -> Result<Connection, Close> {
         let Shared { identity, roster, limits, endpoints, send_errors, .. } = self.shared;
-        let config = dial::quic_config(identity, roster, limits, self.peer, self.purpose)?;
+        let config = dial::quic_config(identity, roster, own_limits, self.peer, self.purpose)?;
         dial::connect_to(endpoints, send_errors, limits, config, remote).await.map(Connection::Quic)
     }
 

@@ -5,12 +5,18 @@
 //! - One address can use at most half of the slots.
 //! - Once half are in use, a QUIC dialer must first validate its address ([`Handshakes::admit`]),
 //!   so spoofed addresses get none of the rest.
+//! - A socket takes a slot only once it has spoken. Silent ones displace those of their own address first.
 
-use std::collections::BTreeMap;
+use core::cmp::Reverse;
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quinn::Incoming;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::timeout;
 
 /// The handshake slots of one listening socket.
 #[derive(Debug)]
@@ -18,6 +24,31 @@ pub(crate) struct Handshakes {
     max: usize,
     /// The slots in use per address. Small enough to sum on every call.
     taken: Mutex<BTreeMap<IpAddr, usize>>,
+    /// Ends the wait of each socket that has yet to speak, per address, the oldest first.
+    silent: Mutex<BTreeMap<IpAddr, VecDeque<oneshot::Sender<()>>>>,
+}
+
+/// The place of a socket that has yet to speak.
+pub(crate) struct Silent(oneshot::Receiver<()>);
+
+impl Silent {
+    /// Waits for `speech`, unless that takes too long or newer sockets displace this one.
+    pub(crate) async fn until<T>(
+        self,
+        limit: Duration,
+        speech: impl Future<Output = T>,
+    ) -> Option<T> {
+        let displaced = async {
+            let _ = self.0.await;
+            // In a burst, the runtime has yet to learn which sockets can be read.
+            yield_now().await;
+        };
+        tokio::select! {
+            biased;
+            spoken = timeout(limit, speech) => spoken.ok(),
+            () = displaced => None,
+        }
+    }
 }
 
 /// A handshake slot, released on drop.
@@ -29,7 +60,7 @@ pub(crate) struct Handshake {
 
 impl Handshakes {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, taken: Mutex::default() })
+        Arc::new(Self { max, taken: Mutex::default(), silent: Mutex::default() })
     }
 
     fn taken(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
@@ -43,6 +74,24 @@ impl Handshakes {
     /// Returns whether new dialers must validate their address first.
     fn are_scarce(&self) -> bool {
         self.taken().values().sum::<usize>() >= self.half()
+    }
+
+    /// Takes a place for a new socket. If there is none, the address with the most gives up its oldest.
+    pub(crate) fn silent(&self, from: SocketAddr) -> Silent {
+        let mut silent = self.silent.lock().expect("no holder of this lock panics");
+        silent.retain(|_, sockets| {
+            sockets.retain(|waiting| !waiting.is_closed());
+            !sockets.is_empty()
+        });
+        if silent.values().map(VecDeque::len).sum::<usize>() >= self.max
+            && let Some(most) = silent.values_mut().min_by_key(|sockets| Reverse(sockets.len()))
+        {
+            most.pop_front();
+        }
+
+        let (sender, displaced) = oneshot::channel();
+        silent.entry(network_of(from.ip())).or_default().push_back(sender);
+        Silent(displaced)
     }
 
     /// Takes a slot, if one is available to this address.
@@ -109,6 +158,17 @@ fn network_of(address: IpAddr) -> IpAddr {
 #[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn silent_sockets_displace_those_of_their_own_address() {
+        use oneshot::error::TryRecvError::{Closed, Empty};
+
+        let handshakes = Handshakes::new(4);
+        let mut honest = handshakes.silent(([10, 0, 0, 1], 1).into());
+        let flood = (0..20).map(|port| handshakes.silent(([10, 0, 0, 2], port).into()));
+        let mut flood: Vec<_> = flood.collect();
+        assert_eq!([honest.0.try_recv(), flood[0].0.try_recv()], [Err(Empty), Err(Closed)]);
+    }
 
     #[test]
     fn one_address_gets_at_most_half_of_the_handshakes() {

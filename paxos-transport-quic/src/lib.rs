@@ -49,6 +49,7 @@ mod control;
 mod credentials;
 mod dial;
 mod dial_peer;
+mod dialler;
 mod ed25519;
 mod endpoint;
 mod error;

@@ -476,16 +476,18 @@ async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
     loop {
         let accepted = acceptor.next().await;
         let remote = accepted.remote;
-        let handshake = handshakes.begin(remote);
-        let connection = Arc::clone(&context.connections).try_acquire_owned();
-        let (Some(handshake), Ok(connection)) = (handshake, connection) else {
-            tracing::debug!(%remote, "too many handshakes or connections");
-            continue;
-        };
-
+        let silent = handshakes.silent(remote);
+        let handshakes = Arc::clone(&handshakes);
         let context = context.clone();
         tokio::spawn(async move {
             let limits = &context.shared.limits;
+            let spoken = silent.until(limits.handshake_timeout, accepted.spoken()).await;
+            let handshake = spoken.and_then(|_| handshakes.begin(remote));
+            let connection = Arc::clone(&context.connections).try_acquire_owned();
+            let (Some(handshake), Ok(connection)) = (handshake, connection) else {
+                return tracing::debug!(%remote, "silent, or too many handshakes or connections");
+            };
+
             let welcoming = async {
                 let authenticated = accepted.secure(limits).await?;
                 let client = authenticated.credentials.clone();

@@ -8,7 +8,7 @@
 //! - It listens only on the configured carriers.
 //! - Two ports with a custom carrier never fall back to TCP between them.
 //! - Once [`Port::close`] returns, its listeners are closed and it dials nothing.
-//! - Handshakes are limited in time and in number.
+//! - Handshakes are limited in time and in number. A socket counts only once it has spoken.
 
 use core::fmt;
 use core::future::poll_fn;
@@ -24,12 +24,14 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use crate::carrier::Carrier;
 use crate::close::Close;
+use crate::dialler::Dialler;
 use crate::error::QuicError;
 use crate::handshakes::Handshakes;
 use crate::limits::Limits;
+use crate::resolve::Resolver;
 use crate::stream_carrier::{BoxFuture, CustomCarrier, Socket};
 use crate::tcp::{self, NO_ADDRESS, ReverseSockets, Target};
-use crate::{bind, dial, resolve, tls};
+use crate::{bind, dial, tls};
 
 /// Completes the handshake of a socket, within a time limit of its own.
 pub(crate) type Handler = Box<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -43,6 +45,8 @@ pub(crate) struct Port {
     has_custom_fallback: bool,
     limits: Limits,
     handshakes: Arc<Handshakes>,
+    pub(crate) resolver: Resolver,
+    pub(crate) dialler: Dialler,
     /// Takes control connections, and all others until `replicas` is set.
     pub(crate) control: OnceLock<Handler>,
     pub(crate) replicas: OnceLock<Handler>,
@@ -75,8 +79,8 @@ impl Incoming {
 
 /// One way to reach an address.
 pub(crate) enum Route<'a> {
-    /// QUIC, at any of the name's IP addresses.
-    Quic(Vec<SocketAddr>),
+    /// QUIC, at any of the name's IP addresses, with the limits for that connection.
+    Quic(Vec<SocketAddr>, Box<Limits>),
     Stream(Target<'a>),
 }
 
@@ -98,6 +102,8 @@ impl Port {
             has_custom_fallback: false,
             // A connection has at most two sockets.
             handshakes: Handshakes::new(limits.handshakes_max.saturating_mul(2)),
+            resolver: Resolver::default(),
+            dialler: Dialler::default(),
             limits,
             control: OnceLock::new(),
             replicas: OnceLock::new(),
@@ -199,15 +205,16 @@ impl Port {
 
     /// Runs the handshake of an incoming socket in the background.
     pub(crate) fn accept(self: &Arc<Self>, socket: Socket, remote: SocketAddr) {
-        let Some(slot) = self.handshakes.begin(remote) else {
-            return tracing::debug!(%remote, "too many handshakes");
-        };
-
+        let silent = self.handshakes.silent(remote);
         let port = Arc::clone(self);
         self.spawn(async move {
             let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket);
-            let Ok(Ok(handshake)) = timeout(port.limits.handshake_timeout, hello).await else {
+            let Some(Ok(handshake)) = silent.until(port.limits.handshake_timeout, hello).await
+            else {
                 return tracing::debug!(%remote, "a connection did not begin a TLS handshake");
+            };
+            let Some(slot) = port.handshakes.begin(remote) else {
+                return tracing::debug!(%remote, "too many handshakes");
             };
 
             let incoming = Incoming { handshake, remote };
@@ -245,13 +252,47 @@ impl Port {
         self.is_closed.send_replace(true);
         self.listeners().clear();
         self.reverse.clear();
+        self.dialler.close();
     }
 
-    /// Calls `attempt` with the routes to `address`, each with a head start on the next, until one
-    /// succeeds. A member with a custom carrier tries TCP after all of them have failed.
+    /// Looks `address` up, waits for its turn, and dials it. Begins again if the name moves meanwhile.
     pub(crate) async fn dial<'a, C, A: Future<Output = Result<C, Close>>>(
         &'a self,
         address: &'a str,
+        attempt: impl Fn(Route<'a>) -> A,
+    ) -> Result<C, Close> {
+        let mut remotes = self.remotes(address).await?;
+        // A name server may rotate among many addresses, so one move is the limit.
+        let mut former = remotes.clone();
+        loop {
+            let routes = self.routes(address, remotes);
+            let dialling = self.dialler.pace(address, self.try_routes(address, routes, &attempt));
+            remotes = tokio::select! {
+                biased;
+                dialled = dialling => return dialled,
+                moved = self.resolver.moved(address, &former) => moved,
+            };
+            former.clear();
+        }
+    }
+
+    async fn remotes(&self, address: &str) -> Result<Vec<SocketAddr>, Close> {
+        if !self.resolves_names() {
+            return Ok(Vec::new());
+        }
+        match self.resolver.lookup(address).await {
+            Ok(found) => Ok(found),
+            Err(_) if !self.streams_use_ip() => Ok(Vec::new()),
+            Err(error) => Err(Close::lost(format!("its name cannot be resolved: {error}"))),
+        }
+    }
+
+    /// Calls `attempt` with the routes, each with a head start on the next, until one succeeds. A
+    /// member with a custom carrier tries TCP after all of them have failed.
+    async fn try_routes<'a, C, A: Future<Output = Result<C, Close>>>(
+        &'a self,
+        address: &'a str,
+        routes: Vec<Route<'a>>,
         attempt: impl Fn(Route<'a>) -> A,
     ) -> Result<C, Close> {
         if *self.is_closed.borrow() {
@@ -260,8 +301,8 @@ impl Port {
 
         let is_fallback = !self.has(Carrier::Tcp);
         let mut attempts = Vec::new();
-        for route in self.routes(address).await? {
-            let is_quic = matches!(route, Route::Quic(_));
+        for route in routes {
+            let is_quic = matches!(route, Route::Quic(..));
             let attempt = attempt(route);
             attempts.push(async move {
                 match attempt.await {
@@ -289,7 +330,7 @@ impl Port {
             return Err(failure);
         }
 
-        let lookup = timeout(self.limits.handshake_timeout, resolve::lookup(address));
+        let lookup = timeout(self.limits.handshake_timeout, self.resolver.lookup(address));
         let Ok(Ok(remotes)) = lookup.await else { return Err(failure) };
         let mut attempts = Vec::new();
         for remote in remotes {
@@ -301,18 +342,7 @@ impl Port {
 
     /// Returns the routes over the configured carriers, followed by those that reach a node with the
     /// other carrier.
-    async fn routes<'a>(&'a self, address: &'a str) -> Result<Vec<Route<'a>>, Close> {
-        let mut remotes = Vec::new();
-        if self.resolves_names() {
-            match resolve::lookup(address).await {
-                Ok(found) => remotes = found,
-                Err(_) if !self.streams_use_ip() => {}
-                Err(error) => {
-                    return Err(Close::lost(format!("its name cannot be resolved: {error}")));
-                }
-            }
-        }
-
+    fn routes<'a>(&'a self, address: &'a str, remotes: Vec<SocketAddr>) -> Vec<Route<'a>> {
         let mut routes = match &self.custom {
             Some(custom) if self.streams_use_ip() => remotes
                 .iter()
@@ -321,15 +351,15 @@ impl Port {
             Some(custom) => vec![Route::Stream(Target::Custom(custom, address))],
             None => remotes.iter().map(|remote| Route::Stream(Target::Tcp(*remote))).collect(),
         };
-        if self.carriers[0] == Carrier::Quic {
-            routes.insert(0, Route::Quic(remotes));
-        } else if self.has(Carrier::Quic) {
-            routes.push(Route::Quic(remotes));
+        if self.has(Carrier::Quic) {
+            let limits = self.dialler.limits_for(address, &self.limits);
+            let place = if self.carriers[0] == Carrier::Quic { 0 } else { routes.len() };
+            routes.insert(place, Route::Quic(remotes, Box::new(limits)));
         }
 
         let member = self.reverse.member_at(address, self.limits.handshake_timeout);
         routes.extend(member.map(|member| Route::Stream(Target::Reverse(&self.reverse, member))));
-        Ok(routes)
+        routes
     }
 }
 

@@ -1,24 +1,144 @@
-//! Host name lookups that do not hold up the end of the process.
+//! Looks up host names, and remembers their answers.
 //!
 //! A lookup cannot be cancelled, and a tokio runtime waits for its blocking pool when it is
 //! dropped. Each lookup therefore runs on its own detached thread.
+//!
+//! # Invariants
+//!
+//! - A name has at most one lookup under way.
+//! - Only the first lookup of a name delays its callers by more than [`SLOW`].
+//! - A failure does not replace a name's last good answer.
 
+use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use tokio::sync::oneshot;
+use paxos_env::time;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
-/// Resolves `host:port`. Cancel safe: the thread finishes in the background.
-pub(crate) async fn lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = name.parse() {
-        return Ok(vec![address]);
+/// A lookup that takes this long is reported, and its callers get the previous answer.
+const SLOW: Duration = Duration::from_secs(1);
+/// An answer is used without another lookup for this long.
+const FRESH_FOR: Duration = Duration::from_millis(250);
+/// How long a slow lookup is reported after its end.
+const REPORTED_FOR: Duration = Duration::from_secs(30);
+/// Beyond this many names, those are forgotten that have not been looked up for [`REPORTED_FOR`].
+const NAMES_MAX: usize = 4096;
+
+#[derive(Debug, Default)]
+struct Name {
+    answer: Option<Result<Vec<SocketAddr>, (io::ErrorKind, String)>>,
+    /// The start of the lookup that is under way.
+    began: Option<Instant>,
+    /// The end of the last lookup, and the time that it took.
+    last: Option<(Instant, Duration)>,
+}
+
+impl Name {
+    fn finish(&mut self, found: io::Result<Vec<SocketAddr>>) {
+        let took = self.began.take().map(time::since).unwrap_or_default();
+        self.last = Some((time::now(), took));
+        if found.is_ok() || !matches!(self.answer, Some(Ok(_))) {
+            self.answer = Some(found.map_err(|error| (error.kind(), error.to_string())));
+        }
     }
 
-    let name = name.to_owned();
-    let (sender, result) = oneshot::channel();
-    paxos_env::thread::spawn("paxos-resolve", move || {
-        // The caller may have given up.
-        let _ = sender.send(paxos_env::names::resolve(&name));
-    })?;
-    result.await.map_err(io::Error::other)?
+    fn is_fresh(&self) -> bool {
+        let is_recent = self.last.is_some_and(|(ended, _)| time::since(ended) < FRESH_FOR);
+        is_recent && matches!(self.answer, Some(Ok(_)))
+    }
+
+    /// Returns how long its lookups have lately taken.
+    fn delay(&self) -> Duration {
+        let recent = self.last.filter(|(ended, _)| time::since(*ended) < REPORTED_FOR);
+        let took = recent.map(|(_, took)| took);
+        took.max(self.began.map(time::since)).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Resolver(Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>);
+
+impl Resolver {
+    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<watch::Sender<Name>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resolves `host:port`. Cancel safe: the lookup finishes in the background.
+    pub(crate) async fn lookup(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = name.parse() {
+            return Ok(vec![address]);
+        }
+
+        let entry = self.entry(name);
+        let is_new = entry.send_if_modified(|known| {
+            let is_due = known.began.is_none() && !known.is_fresh();
+            if is_due {
+                known.began = Some(time::now());
+            }
+            is_due
+        });
+        if is_new {
+            begin(name.to_owned(), Arc::clone(&entry));
+        }
+
+        let mut changes = entry.subscribe();
+        let patience = SLOW.saturating_sub(entry.borrow().delay());
+        drop(timeout(patience, changes.wait_for(|known| known.began.is_none())).await);
+
+        let known = changes.wait_for(|known| known.answer.is_some()).await;
+        let answer = known.ok().and_then(|known| known.answer.clone());
+        let answer = answer.expect("this call holds the sender");
+        answer.map_err(|(kind, text)| io::Error::new(kind, text))
+    }
+
+    /// Returns the next answer for `name` that has none of the `former` addresses, if there are any.
+    pub(crate) async fn moved(&self, name: &str, former: &[SocketAddr]) -> Vec<SocketAddr> {
+        while !former.is_empty() && name.parse::<SocketAddr>().is_err() {
+            tokio::time::sleep(FRESH_FOR * 2).await;
+            if let Ok(found) = self.lookup(name).await
+                && !found.iter().any(|address| former.contains(address))
+            {
+                return found;
+            }
+        }
+        core::future::pending().await
+    }
+
+    fn entry(&self, name: &str) -> Arc<watch::Sender<Name>> {
+        let mut names = self.names();
+        if names.len() >= NAMES_MAX {
+            names.retain(|_, known| !known.borrow().delay().is_zero());
+        }
+        Arc::clone(names.entry(name.to_owned()).or_default())
+    }
+
+    /// Returns the name whose lookups have lately taken longest, and that time, if it is slow.
+    pub(crate) fn slowest(&self) -> Option<(String, Duration)> {
+        let names = self.names();
+        let delays = names.iter().map(|(name, known)| (name, known.borrow().delay()));
+        let (name, delay) = delays.max_by_key(|(_, delay)| *delay)?;
+        (delay >= SLOW).then(|| (name.clone(), delay))
+    }
+}
+
+fn begin(name: String, entry: Arc<watch::Sender<Name>>) {
+    let waiting = Arc::clone(&entry);
+    let look_up = move || {
+        let found = paxos_env::names::resolve(&name);
+        entry.send_modify(|known| known.finish(found));
+    };
+
+    if let Some(delay) = paxos_env::names::simulated_delay() {
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            look_up();
+        });
+    } else if let Err(error) = paxos_env::thread::spawn("paxos-resolve", look_up) {
+        waiting.send_modify(|known| known.finish(Err(error)));
+    }
 }

@@ -28,6 +28,7 @@ use crate::inbox::Inbox;
 use crate::limits::Limits;
 use crate::peer::{Candidate, Installed, Peer};
 use crate::port::Port;
+use crate::resolve::Resolver;
 use crate::send_errors::SendErrors;
 use crate::tcp;
 use crate::tls::SharedRoster;
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     /// The port of the control endpoint that the transport runs on. It overrides `carrier`.
     pub(crate) port: Option<Arc<Port>>,
     pub(crate) dials_on_request: bool,
+    /// Unused with a port, which has its own.
+    pub(crate) resolver: Resolver,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
     pub(crate) tcp: Arc<tcp::Registry>,
@@ -139,6 +142,7 @@ impl Shared {
             carrier,
             port: None,
             dials_on_request: false,
+            resolver: Resolver::default(),
             endpoints,
             send_errors,
             tcp: Arc::default(),

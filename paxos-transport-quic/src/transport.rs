@@ -543,8 +543,27 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint, control: Option<Arc<Adm
 async fn accept_tcp(shared: Arc<Shared>, acceptor: tcp::Acceptor) {
     // A connection has at most two sockets.
     let handshakes = Handshakes::new(shared.limits.handshakes_max.saturating_mul(2));
+    let mut spoken = tokio::task::JoinSet::new();
     loop {
-        let (stream, remote) = acceptor.next().await;
+        let (stream, remote) = tokio::select! {
+            biased;
+            Some(Ok(ended)) = spoken.join_next() => match ended {
+                Ok(socket) => socket,
+                Err(remote) => {
+                    shared.reject_handshake(remote, "it sent nothing");
+                    continue;
+                }
+            },
+            (stream, remote) = acceptor.next() => {
+                let silent = handshakes.silent(remote);
+                let limit = shared.limits.handshake_timeout;
+                spoken.spawn(async move {
+                    silent.until(limit, stream.peek(&mut [0])).await.ok_or(remote)?.ok();
+                    Ok((stream, remote))
+                });
+                continue;
+            }
+        };
         let Some(handshake) = handshakes.begin(remote) else {
             shared.reject_handshake(remote, "too many handshakes");
             continue;

@@ -30,6 +30,36 @@ impl fmt::Display for Severity {
     }
 }
 
+/// The causes of these problems may quote a panic, a codec's error, a key or a setting.
+const PRIVATE_PROBLEMS: [&str; 24] = [
+    "stopped",
+    "state_damaged",
+    "state_diverged",
+    "state_disputed",
+    "divergence_alarm",
+    "state_not_recorded",
+    "state_not_compared",
+    "replay_not_checked",
+    "snapshot_failed",
+    "image_failed",
+    "misread_setting",
+    "leader_task_panicked",
+    "backup_failed",
+    "backup_unverified",
+    "state_repair",
+    "scrub_failed",
+    "duplicate_keys",
+    "query_field_ignored",
+    "command_panicked",
+    "stuck_at_panic",
+    "index_unusable",
+    "migration_blocked",
+    "timer_panicked",
+    "timer_stuck",
+];
+pub(crate) const WITHHELD: &str =
+    "the cause may quote data, so only `paxosctl health --cluster` shows it";
+
 /// Something that is wrong with a node. [`fmt::Display`] gives the cause and the remedy on one line.
 ///
 /// The constructors cut each text at 1,000 characters and replace control characters with spaces.
@@ -73,6 +103,16 @@ impl Problem {
     #[cfg(feature = "service")]
     pub(crate) fn stopping() -> Self {
         Self::unready("stopping", "this node is shutting down", "use another node")
+    }
+
+    /// Returns it without a cause that may quote the application's data, for a page that needs no
+    /// authentication. The causes of your own problems are kept.
+    #[must_use]
+    pub fn without_data(&self) -> Self {
+        let is_private = PRIVATE_PROBLEMS.contains(&self.name.as_str());
+        let cause =
+            if is_private { format!("{}: {WITHHELD}", self.name) } else { self.cause.clone() };
+        Self { cause, ..self.clone() }
     }
 
     /// Returns whether it makes the node unready.

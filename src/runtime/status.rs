@@ -340,6 +340,9 @@ pub(crate) struct Published {
     pub(crate) progress: Progress,
     #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
     pub(crate) handed_over: Option<HandedOver>,
+    /// The last leadership whose holder has announced its shutdown.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
+    pub(crate) shut_down: Option<Ballot>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
@@ -368,6 +371,7 @@ impl Published {
             status,
             progress: Progress::default(),
             handed_over: None,
+            shut_down: None,
             disk_space: DiskSpace::Ample,
             membership: replica.membership().clone(),
             memberships: replica.memberships(),

@@ -29,8 +29,8 @@ pub enum Consistency {
     /// The read sees every command acknowledged at least `lag_max` before it began. Costs one
     /// linearizable read per `lag_max`, and nothing in between.
     ///
-    /// The lag is measured by this node's monotonic clock, which counts sleep on macOS and Windows.
-    /// It stops while Linux is suspended, and may stop in a paused virtual machine.
+    /// The lag is measured by this node's monotonic clock, which counts the time in which the machine
+    /// sleeps. It may stop in a paused virtual machine.
     Stale {
         /// The maximum staleness.
         lag_max: Duration,

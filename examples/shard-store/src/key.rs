@@ -92,3 +92,12 @@ pub fn describe(boundary: &[u8]) -> String {
         [database, name @ ..] => format!("db {database} key \"{}\"", name.escape_ascii()),
     }
 }
+
+/// Removes the user's key from a result of [`describe`], unless it is empty.
+pub(crate) fn withhold_name(described: &mut String) {
+    if let Some((database, name)) = described.split_once('"')
+        && name != "\""
+    {
+        *described = format!("{database}(withheld)");
+    }
+}

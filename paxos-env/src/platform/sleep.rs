@@ -1,14 +1,49 @@
 //! The time that the machine has slept without [`Instant`] counting it.
 //!
-//! Only macOS measures it. On Windows, `Instant` counts sleep. On Linux, a sleep goes unnoticed.
+//! Linux and macOS measure it. On Windows, `Instant` counts sleep.
 
 use std::time::{Duration, Instant};
 
 /// A smaller difference between the two clocks is rounding or drift.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
+/// Returns [`Instant::now`] plus [`uncounted`], where one reading of a clock gives that sum.
+#[cfg(target_os = "linux")]
+#[inline]
+pub fn now_with_sleep() -> Option<Instant> {
+    use std::sync::LazyLock;
+
+    use rustix::time::{ClockId, clock_gettime};
+
+    // This is `CLOCK_MONOTONIC` plus the time in suspension, so the two never drift apart.
+    fn since_boot() -> Duration {
+        Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the clock starts at zero")
+    }
+    static FIRST: LazyLock<(Duration, Instant)> = LazyLock::new(|| (since_boot(), Instant::now()));
+
+    // A simulated process has only its simulated clock.
+    if crate::is_simulated() {
+        return None;
+    }
+    let (first, instant) = *FIRST;
+    Some(instant + since_boot().saturating_sub(first))
+}
+
+/// Returns [`Instant::now`] plus [`uncounted`], where one reading of a clock gives that sum.
+#[cfg(not(target_os = "linux"))]
+#[inline]
+pub fn now_with_sleep() -> Option<Instant> {
+    None
+}
+
+/// Returns the sleep since the first call, if it is measured. It may be slightly too low.
+#[cfg(target_os = "linux")]
+pub fn uncounted() -> Option<Duration> {
+    Some(now_with_sleep()?.saturating_duration_since(Instant::now()))
+}
+
 /// Returns the sleep since the first call, if it is measured. It never decreases.
-#[cfg(not(target_os = "macos"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 #[inline]
 pub fn uncounted() -> Option<Duration> {
     None

@@ -11,6 +11,7 @@
 //! - Credentials never grant a replica link, and a pinned key never grants a control connection.
 
 mod caller;
+mod dialling;
 mod options;
 mod recheck;
 mod stream;
@@ -47,11 +48,12 @@ use crate::handshakes::Handshakes;
 use crate::identity::Identity;
 use crate::limits::Limits;
 use crate::port::{Port, Route};
+use crate::resolve::Resolver;
 use crate::send_errors::SendErrors;
 use crate::stream_carrier::BoxFuture;
 use crate::tls::{self, Trust};
 use crate::wire::Code;
-use crate::{bind, connection, dial, resolve};
+use crate::{bind, connection, dial};
 
 /// The most incoming control connections that are open at once, for nodes and again for clients.
 const CONNECTIONS_MAX: usize = 1024;
@@ -331,7 +333,7 @@ impl ControlEndpoint {
 
     async fn dial_route(&self, config: rustls::ClientConfig, route: Route<'_>) -> Dialled {
         let dialled = match route {
-            Route::Quic(remotes) => self.dial_quic(config, remotes).await,
+            Route::Quic(remotes, limits) => self.dial_quic(config, remotes, &limits).await,
             Route::Stream(target) => stream::dial(&self.0, config, target).await,
         };
         dialled.map_err(|mut close| {
@@ -342,11 +344,16 @@ impl ControlEndpoint {
         })
     }
 
-    async fn dial_quic(&self, config: rustls::ClientConfig, remotes: Vec<SocketAddr>) -> Dialled {
+    async fn dial_quic(
+        &self,
+        config: rustls::ClientConfig,
+        remotes: Vec<SocketAddr>,
+        limits: &Limits,
+    ) -> Dialled {
         let crypto =
             QuicClientConfig::try_from(config).map_err(|error| Close::lost(error.to_string()))?;
         let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(endpoint::transport_config(self.limits(), Purpose::Client));
+        config.transport_config(endpoint::transport_config(limits, Purpose::Client));
 
         let mut attempts = JoinSet::new();
         for remote in remotes {
@@ -367,7 +374,7 @@ impl ControlEndpoint {
 
     /// Returns the IP addresses that [`ControlEndpoint::connect`] would try. Cancel safe.
     pub async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
-        resolve::lookup(address).await
+        Resolver::default().lookup(address).await
     }
 
     /// Closes the sockets now, unless a transport has taken them.

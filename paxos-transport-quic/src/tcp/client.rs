@@ -142,22 +142,28 @@ impl Acceptor {
     /// Accepts the next socket.
     pub(crate) async fn next(&self) -> Accepted {
         let (stream, remote) = connect::next(&self.listener).await;
-        Accepted { stream: Box::new(stream), remote, tls: self.tls.clone() }
+        Accepted { stream, remote, tls: self.tls.clone() }
     }
 }
 
 /// An accepted socket, before the TLS handshake.
 pub(crate) struct Accepted {
-    stream: Socket,
+    stream: tokio::net::TcpStream,
     pub(crate) remote: SocketAddr,
     tls: TlsAcceptor,
 }
 
 impl Accepted {
+    /// Waits for the client's first byte, or the socket's end.
+    pub(crate) async fn spoken(&self) -> io::Result<usize> {
+        self.stream.peek(&mut [0]).await
+    }
+
     /// Runs the TLS handshake.
     pub(crate) async fn secure(self, limits: &Limits) -> Result<Authenticated, Close> {
-        watch(&self.stream, limits);
-        let secured = self.tls.accept(self.stream).await;
+        let socket: Socket = Box::new(self.stream);
+        watch(&socket, limits);
+        let secured = self.tls.accept(socket).await;
         let stream = secured.map_err(|error| Close::of_socket(&error))?;
         let credentials = Credentials::of(stream.get_ref().1.peer_certificates())?;
         Ok(Authenticated { socket: Box::new(stream), remote: self.remote, credentials })

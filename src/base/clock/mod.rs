@@ -120,7 +120,10 @@ impl Clock for CoarseClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Time {
-        self.now_after(sleep::uncounted())
+        match sleep::now_with_sleep() {
+            Some(now) => Time::ZERO.after(now.saturating_duration_since(self.origin)),
+            None => self.now_after(sleep::uncounted()),
+        }
     }
 
     /// Returns zero if the system time is before 1970.

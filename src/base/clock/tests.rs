@@ -48,3 +48,14 @@ fn alarm_does_not_wait_again_for_the_time_slept() {
     assert!(rings_at(2 * HOUR) <= time::now());
     assert!(rings_at(Duration::MAX) <= time::now());
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn linux_clock_runs_at_least_as_fast_as_the_monotonic_one() {
+    let clock = SystemClock::start_after(sleep::uncounted());
+    let first = clock.now();
+    let began = time::now();
+    assert!(sleep::now_with_sleep().is_some() && sleep::uncounted().is_some());
+    let awake = time::since(began);
+    assert!(clock.now().since(first) >= awake);
+}

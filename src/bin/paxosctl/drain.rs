@@ -32,7 +32,7 @@ pub(crate) fn run(target: &OneHost, request: Request) -> Result<(), Failure> {
     still_leads.first().map_or(Ok(()), |first| {
         Err(Failure::Failed(format!(
             "{replica} still leads {first} and {} other groups, because no other voter can take \
-             over: check paxosctl groups, and run this again",
+             over: the others are drained, unfit or down; check paxosctl groups, and run this again",
             still_leads.len() - 1
         )))
     })

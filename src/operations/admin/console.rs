@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::base::problem::WITHHELD;
 use crate::operations::admin::cluster::ClusterReport;
 use crate::operations::admin::handler::Target;
 use crate::operations::admin::probes::ProbeResponse;
@@ -28,35 +29,6 @@ const DETAILS_LINK: &str = r#"<a id="details" href="details" hidden>"#;
 const PAUSE: Duration = Duration::from_secs(1);
 /// A viewer waits for the next survey, instead of getting one that is older than this.
 const AGE_MAX: Duration = Duration::from_secs(5);
-
-/// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 24] = [
-    "stopped",
-    "state_damaged",
-    "state_diverged",
-    "state_disputed",
-    "divergence_alarm",
-    "state_not_recorded",
-    "state_not_compared",
-    "replay_not_checked",
-    "snapshot_failed",
-    "image_failed",
-    "misread_setting",
-    "leader_task_panicked",
-    "backup_failed",
-    "backup_unverified",
-    "state_repair",
-    "scrub_failed",
-    "duplicate_keys",
-    "query_field_ignored",
-    "command_panicked",
-    "stuck_at_panic",
-    "index_unusable",
-    "migration_blocked",
-    "timer_panicked",
-    "timer_stuck",
-];
-const WITHHELD: &str = "the cause may quote data, so only `paxosctl health --cluster` shows it";
 
 #[derive(Clone)]
 struct Survey {
@@ -127,9 +99,7 @@ fn without_private_text(mut cluster: ClusterReport) -> ClusterReport {
             WITHHELD.clone_into(reason);
         }
         for problem in &mut node.health.problems {
-            if PRIVATE_PROBLEMS.contains(&problem.name.as_str()) {
-                WITHHELD.clone_into(&mut problem.cause);
-            }
+            *problem = problem.without_data();
         }
     }
     cluster

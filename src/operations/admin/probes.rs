@@ -66,7 +66,9 @@ impl ProbeResponse {
         let check = |word, passes: fn(&HealthReport) -> bool| {
             let report = target.health_report();
             match report.problems.first().filter(|_| !passes(&report)) {
-                Some(problem) => Self::text(503, &format!("not {word}: {problem}")),
+                Some(problem) => {
+                    Self::text(503, &format!("not {word}: {}", problem.without_data()))
+                }
                 None => Self::text(200, word),
             }
         };

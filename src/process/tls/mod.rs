@@ -4,10 +4,13 @@
 //!
 //! - Unusable files never replace working ones.
 //! - No handshake waits for a file: a thread reads them.
+//! - A handshake has a turn only while it computes, never while it waits for its client.
 
 mod options;
 mod socket;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,13 +19,15 @@ use std::{fmt, future, io, thread};
 
 use futures::FutureExt as _;
 pub use rustls;
+use rustls::ServerConfig;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::yield_now;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, server};
 
 use self::options::Loaded;
 pub use self::options::{Pem, TlsOptions};
@@ -39,6 +44,8 @@ pub struct Tls {
     options: TlsOptions,
     current: watch::Sender<Loaded>,
     faults: Mutex<Faults>,
+    /// One for each processor, so that a crowd of new clients leaves time for all other tasks.
+    turns: Semaphore,
 }
 
 #[derive(Default)]
@@ -58,7 +65,8 @@ impl Tls {
     /// Reads the files now, and every two seconds until the result is dropped.
     pub fn load(options: TlsOptions) -> Result<Arc<Self>, ProcessError> {
         let current = watch::Sender::new(options.parse(options.read()?)?);
-        let tls = Arc::new(Self { options, current, faults: Mutex::default() });
+        let turns = Semaphore::new(thread::available_parallelism().map_or(1, usize::from));
+        let tls = Arc::new(Self { options, current, faults: Mutex::default(), turns });
 
         let weak = Arc::downgrade(&tls);
         thread::Builder::new()
@@ -80,8 +88,8 @@ impl Tls {
         peer: Option<SocketAddr>,
     ) -> io::Result<TlsStream<S>> {
         let current = self.current.subscribe();
-        let acceptor = TlsAcceptor::from(Arc::clone(&current.borrow().config));
-        let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?;
+        let config = Arc::clone(&current.borrow().config);
+        let handshake = timeout(HANDSHAKE_TIMEOUT, self.shake_hands(stream, config)).await?;
         let stream = handshake.inspect_err(|error| self.count_failure(peer, error))?;
 
         let chain = stream.get_ref().1.peer_certificates();
@@ -89,6 +97,29 @@ impl Tls {
             .inspect_err(|error| self.count_failure(peer, error))?;
         let revoked = chain.map(|chain| revoked(current, chain.to_vec(), peer).boxed());
         Ok(TlsStream::new(stream, revoked))
+    }
+
+    async fn shake_hands<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+        config: Arc<ServerConfig>,
+    ) -> io::Result<server::TlsStream<BufReader<S>>> {
+        // The buffer only lets the stream be peeked. Longer reads pass it by.
+        let stream = BufReader::with_capacity(1, stream);
+        let mut hello =
+            LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+
+        let turn = self.turns.acquire().await;
+        // The other tasks run now, and the runtime learns which clients have left.
+        yield_now().await;
+        if hello.io.fill_buf().now_or_never().transpose()?.is_some_and(<[u8]>::is_empty) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+
+        // This call signs, which is the costly part.
+        let finishing = hello.into_stream(config);
+        drop(turn);
+        finishing.await
     }
 
     fn check_name(&self, chain: &[CertificateDer<'_>]) -> io::Result<()> {

@@ -6,13 +6,13 @@ use std::io::{self, IoSlice};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _, Shared};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::server;
 
 /// An established connection. Reads and writes fail once changed files refuse its client.
 #[derive(Debug)]
 pub struct TlsStream<S> {
-    stream: server::TlsStream<S>,
+    stream: server::TlsStream<BufReader<S>>,
     // Each direction has its own copy, because different tasks may wait for them.
     reading: Revocation,
     writing: Revocation,
@@ -20,7 +20,7 @@ pub struct TlsStream<S> {
 
 impl<S> TlsStream<S> {
     pub(super) fn new(
-        stream: server::TlsStream<S>,
+        stream: server::TlsStream<BufReader<S>>,
         revoked: Option<BoxFuture<'static, ()>>,
     ) -> Self {
         let revocation = Revocation(revoked.map(BoxFuture::shared));

@@ -316,6 +316,7 @@ impl Driver {
                     self.on_results(from, slot, results);
                 }
             }
+            Some(HostFrame::Leaving { .. }) => self.on_leaving(from),
             Some(HostFrame::Fitness { origin, report }) => {
                 self.on_fitness(from, origin, report, now);
             }

@@ -3,20 +3,20 @@
 //!
 //! # Invariants
 //!
-//! - A fit replica sends nothing unless it is asked or distant, and checks itself only when its
+//! - A fit replica sends nothing unless it is asked, drained or distant, and checks itself only when its
 //!   timers run.
 //! - A successor is chosen from the reports that arrived since the last question.
 
-use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::ids::{Incarnation, Priority, ReplicaId, Slot, Time};
 use paxos_core::pacing::Backoff;
 use paxos_core::port::{DiskSpace, Lane};
 
 use crate::runtime::driver::Driver;
 use crate::runtime::driver::distance::nearer_voters;
+use crate::runtime::driver::successor::{self, Candidate, Reason};
 use crate::runtime::driver::upgrade::FITNESS;
 use crate::runtime::shared::Closing;
 use crate::runtime::switch::GroupLink;
@@ -85,6 +85,8 @@ impl Pause {
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     pub(super) is_draining: bool,
+    /// Whether the peers learn of a drain only from reports, and not from the priority.
+    reports_drain: bool,
     /// Whether the replica announces the lowest priority because of its fitness.
     pub(super) avoids_leading: bool,
     impairment: Option<Impairment>,
@@ -132,8 +134,10 @@ impl Handover {
 
     /// A stuck follower asks too, to find out whether the others progress.
     fn needs_reports(&self) -> bool {
-        let should_yield = self.impairment.is_some() || !self.nearer.is_empty();
-        self.observed.leads && should_yield || self.impairment == Some(Impairment::Stuck)
+        let should_yield = self.impairment.is_some() || !self.nearer.is_empty() || self.is_draining;
+        self.observed.leads && should_yield
+            || self.reports_drain
+            || self.impairment == Some(Impairment::Stuck)
     }
 
     pub(super) fn is_distant_follower(&self) -> bool {
@@ -262,14 +266,12 @@ impl Driver {
 
     /// Rule E18. Attempts rotate through the nearer voters, because one may fail to take over.
     fn move_nearer(&mut self, now: Time) {
-        let handover = &mut self.handover;
-        let mut candidates = handover.nearer.clone();
-        candidates.retain(|id| handover.confirmed_fitness(*id) == Some(Fitness::Fit));
-        let Some(first) = handover.failed_moves.checked_rem(candidates.len()) else { return };
-        candidates.rotate_left(first);
-
-        if let Some(to) = candidates.into_iter().find(|id| self.replica.transfer(*id, now).is_ok())
+        if !self.handover.nearer.is_empty()
+            && let Some(to) =
+                self.choose_successor(Reason::Distant, self.handover.failed_moves, now)
+            && self.replica.transfer(to, now).is_ok()
         {
+            let handover = &mut self.handover;
             tracing::info!(replica = self.id.number(), %to, "transferring leadership: {DISTANT}");
             let pause = self.timing.configured().election_timeout * PAUSE_TIMEOUTS;
             handover.moves.start_over_if_calm(pause, now);
@@ -284,7 +286,9 @@ impl Driver {
             return;
         }
 
-        if let Some(to) = self.choose_successor(impairment)
+        let own = if self.handover.is_draining { Fitness::Unfit } else { impairment.fitness() };
+        let attempt = self.handover.attempts.count as usize;
+        if let Some(to) = self.choose_successor(Reason::Impaired(own), attempt, now)
             && self.replica.transfer(to, now).is_ok()
         {
             tracing::warn!(
@@ -299,53 +303,61 @@ impl Driver {
         }
     }
 
-    /// Rule E13. Attempts rotate through equally good voters, because one may fail to take over.
-    fn choose_successor(&self, impairment: Impairment) -> Option<ReplicaId> {
-        let fitness_of = |id: &ReplicaId| self.handover.confirmed_fitness(*id);
-        let mut candidates = self.successors();
-        let best = candidates.iter().filter_map(fitness_of).max();
-        let own = if self.handover.is_draining { Fitness::Unfit } else { impairment.fitness() };
-
-        if best > Some(own) {
-            candidates.retain(|id| fitness_of(id) == best);
-        } else if own != Fitness::Unfit {
-            return None;
-        } else if impairment != Impairment::FullDisk {
-            // An earlier release makes no report. The others get one question to answer first.
-            let is_asked = self.handover.questions.count > 1;
-            let may_serve = |id| {
-                impairment != Impairment::NotServing
-                    || self.shared.is_incomplete()
-                    || self.repair.has_kept(id)
-            };
-            candidates.retain(|id| is_asked && self.releases.lacks(*id, FITNESS) && may_serve(*id));
-        }
-
-        let index = (self.handover.attempts.count as usize).checked_rem(candidates.len())?;
-        Some(candidates[index])
-    }
-
-    /// Returns the voters that could take over, with the distant ones last within each priority.
-    fn successors(&self) -> Vec<ReplicaId> {
-        let mut candidates = self.replica.transfer_candidates();
-        if let Some(links) = self.host_link().map(GroupLink::links) {
-            let is_distant =
-                |id| !nearer_voters(&links, self.replica.membership(), id, &[]).is_empty();
-            candidates.sort_by_key(|id| (Reverse(self.replica.priority_of(*id)), is_distant(*id)));
-        }
-        candidates
-    }
-
-    /// Returns the best target for a transfer that names none.
-    pub(super) fn best_successor(&self, now: Time) -> Option<ReplicaId> {
-        let lifetime = self.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
-        let reported = |id| {
-            let (report, at) = self.handover.reports.get(&id)?;
-            (now.since(*at) < lifetime).then_some(report.fitness)
+    fn choose_successor(&self, reason: Reason, attempt: usize, now: Time) -> Option<ReplicaId> {
+        let links = self.host_link().map(GroupLink::links);
+        let candidate = |id| Candidate {
+            id,
+            priority: self.replica.priority_of(id),
+            is_distant: links.as_ref().is_some_and(|links| {
+                !nearer_voters(links, self.replica.membership(), id, &[]).is_empty()
+            }),
+            nearer_rank: self.handover.nearer.iter().position(|nearer| *nearer == id),
+            presumed: self.presumed_fitness(id, now),
+            confirmed: self.handover.confirmed_fitness(id),
+            needs_no_report: self.needs_no_report(id),
         };
+        let candidates = self.replica.transfer_candidates().into_iter().map(candidate);
+        successor::choose(reason, candidates.collect(), attempt)
+    }
 
-        let candidates = self.successors().into_iter();
-        candidates.min_by_key(|id| Reverse(reported(*id).unwrap_or_default()))
+    fn presumed_fitness(&self, id: ReplicaId, now: Time) -> Fitness {
+        let lifetime = self.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
+        let reported = self.handover.recent_report(id, lifetime, now).map(|report| report.fitness);
+        if self.hosted.is_none() || !self.releases.knows(id, FITNESS) {
+            return reported.unwrap_or_default();
+        }
+
+        // A hosted replica's priority is more recent, and is zero exactly if it is drained or not fit.
+        if self.replica.priority_of(id) > Some(Priority::new(0)) {
+            return Fitness::Fit;
+        }
+        reported.filter(|fitness| *fitness == Fitness::Limited).unwrap_or(Fitness::Unfit)
+    }
+
+    fn needs_no_report(&self, id: ReplicaId) -> bool {
+        let impairment = self.handover.impairment;
+        let may_serve = impairment != Some(Impairment::NotServing)
+            || self.shared.is_incomplete()
+            || self.repair.has_kept(id);
+        // An earlier release makes no report. The others get one question to answer first.
+        let makes_none = self.handover.questions.count > 1 && self.releases.lacks(id, FITNESS);
+        impairment == Some(Impairment::FullDisk) || makes_none && may_serve
+    }
+
+    /// Returns the target for a transfer that names none, or that precedes a shutdown.
+    pub(super) fn best_successor(&self, now: Time) -> Option<ReplicaId> {
+        let may_stay = self.handover.is_draining && self.shared.closing() == Closing::No;
+        self.choose_successor(if may_stay { Reason::Drained } else { Reason::Leaving }, 0, now)
+    }
+
+    /// Notes a drain of a main group, or its end, and tells the peers. Rule E19.
+    pub(super) fn set_drained(&mut self, is_draining: bool, now: Time) {
+        self.handover.is_draining = is_draining;
+        self.update_priority();
+        if core::mem::replace(&mut self.handover.reports_drain, is_draining) != is_draining {
+            self.handover.questions = Pause::default();
+            self.ask_for_reports(now);
+        }
     }
 
     fn ask_for_reports(&mut self, now: Time) {

@@ -50,6 +50,7 @@ mod snapshot_requests;
 mod snapshot_state;
 mod snapshot_turns;
 mod start;
+mod successor;
 mod supervisor;
 mod timers;
 mod timing;

@@ -148,8 +148,7 @@ impl Driver {
     /// Brings the replica up to date with its host. The first thing in every step.
     pub(super) fn sync_with_host(&mut self, now: Time) {
         if let Some(is_draining) = self.main_link.as_ref().and_then(GroupLink::take_drain_notice) {
-            self.handover.is_draining = is_draining;
-            self.update_priority();
+            self.set_drained(is_draining, now);
         }
 
         let Some(hosted) = self.hosted.as_deref_mut() else { return };

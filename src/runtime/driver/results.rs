@@ -44,7 +44,8 @@ impl Driver {
         let current = self.scheduler.comparison.take().filter(|current| {
             current.builds == builds && (!current.must_repeat || now < current.ask_at)
         });
-        let mut comparison = current.or_else(|| self.propose_comparison(builds, now).map(Box::new))?;
+        let mut comparison =
+            current.or_else(|| self.propose_comparison(builds, now).map(Box::new))?;
         if let Some(own) = self.own_results(comparison.slot) {
             comparison.record(self.id, own);
         }

@@ -9,13 +9,15 @@ use core::time::Duration;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Time};
-use paxos_core::port::DiskSpace;
+use paxos_core::port::{DiskSpace, Lane};
 use tokio::sync::oneshot;
 
 use crate::runtime::driver::Driver;
+use crate::runtime::driver::upgrade::LEAVING;
 use crate::runtime::mailbox::TransferRequest;
 use crate::runtime::shared::Closing;
 use crate::runtime::status::HandedOver;
+use crate::runtime::wire::frame::HostFrame;
 use crate::types::error::TransferError;
 
 type ReplySender = oneshot::Sender<Result<Ballot, TransferError>>;
@@ -112,8 +114,33 @@ impl Driver {
         self.disk_space == DiskSpace::Full && self.replica.transferring().is_some()
     }
 
+    /// Lets the peers' lists of elections tell this shutdown from a crash.
+    fn announce_leaving(&mut self) {
+        if !self.leads || self.group.number() != 0 {
+            return;
+        }
+
+        let mut peers = self.replica.peers().to_vec();
+        peers.retain(|peer| self.releases.knows(*peer, LEAVING));
+        for peer in peers {
+            // Without it, the peer reports this node as unreachable.
+            let _ = self.send_frame(
+                peer,
+                Lane::Control,
+                &HostFrame::Leaving { origin: self.incarnation },
+            );
+        }
+    }
+
+    pub(super) fn on_leaving(&self, from: ReplicaId) {
+        if let Some(ballot) = self.leader.filter(|leader| leader.leader() == from) {
+            self.shared.published(|published| published.shut_down = Some(ballot));
+        }
+    }
+
     /// Starts the transfer that precedes a shutdown.
     fn begin_shutdown_transfer(&mut self, now: Time) {
+        self.announce_leaving();
         let mut wait = Duration::ZERO;
         if self.leads && self.replica.transferring().is_some() {
             wait = self.config.election_timeout;

@@ -38,6 +38,8 @@ pub(crate) const STREAMS: u64 = 1 << 23;
 const MIGRATIONS: u64 = 1 << 30;
 /// The node applies founding entries, and compares the results of migrations.
 pub(crate) const FOUNDING: u64 = 1 << 31;
+/// The node understands that a leader announces its shutdown. It shares the bit of its release.
+pub(crate) const LEAVING: u64 = FOUNDING;
 /// All optional features of this release.
 const FEATURES: u64 = DIGESTS
     | PEER_CONFIG

@@ -112,6 +112,8 @@ pub(crate) enum HostFrame {
     Fitness { origin: Incarnation, report: FitnessReport },
     /// About a migration's results for the state at `slot`. `origin` is always the sender's.
     Results { origin: Incarnation, slot: Slot, results: Results },
+    /// The sender has begun a clean shutdown.
+    Leaving { origin: Incarnation },
     /// The sender's settings.
     Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
@@ -141,6 +143,7 @@ pub(crate) enum HostFrame {
 /// kind 16 Audit:  see docs/formats/app.md; the sequence is the slot
 /// kind 24 Fitness: see docs/formats/host.md; the sequence is the applied slot
 /// kind 25 Results: see docs/formats/tables.md; the sequence is the slot
+/// kind 26 Leaving: nothing more; the sequence is zero
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -156,6 +159,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Audit { origin, slot, .. } => (16, *origin, slot.number()),
         HostFrame::Fitness { origin, report } => (24, *origin, report.applied.number()),
         HostFrame::Results { origin, slot, .. } => (25, *origin, slot.number()),
+        HostFrame::Leaving { origin } => (26, *origin, 0),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -185,7 +189,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         }
         HostFrame::History { frame, .. } => frame.put(&mut head),
         HostFrame::Audit { frame, .. } => head.put_slice(&frame.encode()),
-        HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
+        HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } | HostFrame::Leaving { .. } => {}
         HostFrame::Compat { frame, .. } => frame.put(&mut head),
         HostFrame::Fitness { report, .. } => report.put(&mut head),
         HostFrame::Results { results, .. } => put_results(*results, &mut head),
@@ -287,18 +291,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
             let known = Level { library, machine: u32::from_le_bytes(take(rest)?) };
             HostFrame::Announce { origin, features: sequence, known, asks: flag(rest)? }
         }
-        9 => {
-            let tunables = PeerConfig {
-                heartbeat_interval: Duration::from_nanos(sequence),
-                election_timeout: Duration::from_nanos(u64_le(rest)?),
-                frame_bytes: u64_le(rest)?,
-                message_bytes: u64_le(rest)?,
-                batch_bytes: u64_le(rest)?,
-                window_bytes: u64_le(rest)?,
-                digest_slots: u64_le(rest)?,
-            };
-            HostFrame::Tunables { origin, tunables }
-        }
+        9 => HostFrame::Tunables { origin, tunables: take_tunables(sequence, rest)? },
         10 if sequence == 0 => HostFrame::History { origin, frame: HistoryFrame::take(rest)? },
         11 => HostFrame::Clock { origin, reading: reading(sequence, rest)? },
         12 => compat(origin, sequence, rest)?,
@@ -307,9 +300,22 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
         25 => {
             HostFrame::Results { origin, slot: Slot::new(sequence), results: take_results(rest)? }
         }
+        26 if sequence == 0 => HostFrame::Leaving { origin },
         _ => return None,
     };
     rest.is_empty().then_some(frame)
+}
+
+fn take_tunables(heartbeat_nanos: u64, rest: &mut Bytes) -> Option<PeerConfig> {
+    Some(PeerConfig {
+        heartbeat_interval: Duration::from_nanos(heartbeat_nanos),
+        election_timeout: Duration::from_nanos(u64_le(rest)?),
+        frame_bytes: u64_le(rest)?,
+        message_bytes: u64_le(rest)?,
+        batch_bytes: u64_le(rest)?,
+        window_bytes: u64_le(rest)?,
+        digest_slots: u64_le(rest)?,
+    })
 }
 
 fn compat(origin: Incarnation, release: u64, rest: &mut Bytes) -> Option<HostFrame> {
@@ -421,6 +427,7 @@ mod tests {
         ];
         frames.extend(steps.map(|frame| HostFrame::Compat { origin, release: 7, frame }));
 
+        frames.push(HostFrame::Leaving { origin });
         let results = [Results::Wanted, Results::Unknown, Results::Hash(u64::MAX)];
         frames.extend(results.map(|results| HostFrame::Results {
             origin,

@@ -2,15 +2,20 @@
 //!
 //! # Invariants
 //!
-//! - The figure changes only after a run of samples that are all above it, or all below.
-//! - It then becomes the nearest of them, so it never leaves the range of the jitter.
+//! - The figure changes only if the lower quartile of the recent samples stays above it, or the upper
+//!   one below. A few samples therefore neither move it nor keep it from moving.
+//! - It then becomes the nearest of those quartiles, so it never leaves the range of the jitter.
 
 use core::time::Duration;
+use std::collections::VecDeque;
 
 use paxos_core::ids::Time;
 
 use crate::base::links::LinkTime;
 
+const RECENT_SAMPLES: usize = 16;
+/// The samples that pass before a quartile shows a change. They count towards a run.
+const LAG_SAMPLES: u32 = 12;
 const RUN_SAMPLES: u32 = 50;
 /// A busy host may be filling its own link, as any other leader would. A rise then takes longer.
 const BUSY_RUN_SAMPLES: u32 = 300;
@@ -20,7 +25,7 @@ const CALM_RUNS: u32 = 8;
 const DOUBLINGS_MAX: u32 = 12;
 const LARGE_RISE: Duration = Duration::from_millis(10);
 
-/// Consecutive samples on one side of the figure.
+/// Consecutive quartiles on one side of the figure.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     is_rise: bool,
@@ -34,6 +39,8 @@ struct Run {
 pub(crate) struct Settled {
     figure: Option<Duration>,
     recent: Duration,
+    /// The newest last.
+    samples: VecDeque<Duration>,
     run: Option<Run>,
     doublings: u32,
     calm_samples: u32,
@@ -44,6 +51,20 @@ impl Settled {
         self.figure.map(|settled| LinkTime { settled, recent: self.recent })
     }
 
+    fn quartiles_with(&mut self, sample: Duration) -> (Duration, Duration) {
+        if self.samples.len() == RECENT_SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(sample);
+
+        let mut sorted = [Duration::ZERO; RECENT_SAMPLES];
+        let sorted = &mut sorted[..self.samples.len()];
+        sorted.iter_mut().zip(&self.samples).for_each(|(place, sample)| *place = *sample);
+        sorted.sort_unstable();
+        let outliers = (sorted.len() - 1) / 4;
+        (sorted[outliers], sorted[sorted.len() - 1 - outliers])
+    }
+
     /// `traffic_bytes` counts all that the host has sent and received so far.
     pub(crate) fn record(&mut self, sample: Duration, traffic_bytes: u64, now: Time) {
         self.recent = (self.recent * 7 + sample) / 8;
@@ -52,10 +73,18 @@ impl Settled {
             self.doublings = 0;
         }
 
-        let is_rise = Some(sample) > self.figure;
-        let new = Run { is_rise, nearest: sample, samples: 0, began: now, traffic_bytes };
+        let (lower, upper) = self.quartiles_with(sample);
+        let is_rise = Some(lower) > self.figure;
+        if !is_rise && Some(upper) >= self.figure {
+            self.run = None;
+            return;
+        }
+
+        let nearest = if is_rise { lower } else { upper };
+        let samples = self.figure.map_or(0, |_| LAG_SAMPLES);
+        let new = Run { is_rise, nearest, samples, began: now, traffic_bytes };
         let mut run = self.run.take().filter(|run| run.is_rise == is_rise).unwrap_or(new);
-        run.nearest = if is_rise { run.nearest.min(sample) } else { run.nearest.max(sample) };
+        run.nearest = if is_rise { run.nearest.min(nearest) } else { run.nearest.max(nearest) };
         run.samples += 1;
 
         let bytes = u128::from(traffic_bytes.saturating_sub(run.traffic_bytes));
@@ -102,8 +131,8 @@ mod tests {
     }
 
     /// **E17** A host lists its working links in its heartbeats, each with its *settled* round trip.
-    /// That changes only after 50 samples in a row that are all higher or all lower, and becomes the
-    /// nearest of them. While the host is busy, a rise needs 300, and twice as many each time.
+    /// That changes only after 50 samples, of which over three quarters are higher throughout, or lower. It becomes
+    /// the nearest such quartile. While the host is busy, a rise needs 300, and twice as many each time.
     #[test]
     fn e17_delay_that_comes_with_load_is_believed_ever_later() {
         let changes = [1, 900, 1, 900, 1, 900, 1];
@@ -125,7 +154,15 @@ mod tests {
         let mut link = Sampled::default();
         link.samples_to_reach(5);
         for sample in 0..1000 {
-            assert_eq!(link.record(if sample % 41 == 0 { 5 } else { 3000 }), Some(5));
+            assert_eq!(link.record(if sample % 60 < 40 { 3000 } else { 5 }), Some(5));
         }
+    }
+
+    #[test]
+    fn occasional_fast_samples_do_not_hide_a_slow_link() {
+        let mut link = Sampled::default();
+        link.samples_to_reach(5);
+        let figures = (0..60).map(|sample| link.record(if sample % 8 == 0 { 5 } else { 300 }));
+        assert_eq!(figures.last(), Some(Some(300)));
     }
 }

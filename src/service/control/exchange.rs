@@ -1,6 +1,7 @@
 //! Sends and receives the messages of control connections.
 //!
-//! A connection carries one request and one response, each a length and that many bytes of CBOR.
+//! A connection carries a request and its response, each a length and that many bytes of CBOR. After
+//! a description, it may carry another request.
 
 use core::future::poll_fn;
 use core::time::Duration;
@@ -10,7 +11,7 @@ use paxos_core::port::ClientLink;
 use paxos_transport_quic::ControlEndpoint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::service::error::OperationError;
 use crate::service::protocol::description::{Description, Probe};
@@ -18,6 +19,8 @@ use crate::service::protocol::message::{Request, Response, decode};
 
 /// The size limit of a message: more than the largest membership needs.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// How long an idle connection may take to answer. Its other side may have crashed.
+const REUSE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Asks the node at `address` for its description, within a bounded time. `introduction` is the
 /// address and the description of the member that asks.
@@ -27,11 +30,34 @@ pub(crate) async fn describe(
     introduction: Option<(String, Box<Description>)>,
 ) -> Probe {
     let (member, caller) = introduction.unzip();
+    let request = Request::Describe { member, caller };
     let limit = endpoint.limits().handshake_timeout * 2;
-    match call(endpoint, address, &Request::Describe { member, caller }, limit).await {
-        Ok((Response::Description(description), _)) => Ok(*description),
+    match call_again(endpoint, address, &request, limit).await {
+        Ok((Response::Description(description), link, dialled)) => {
+            endpoint.keep_idle(address, dialled, link);
+            Ok(*description)
+        }
         other => Err(failure(other).to_string()),
     }
+}
+
+/// Like [`call`] for a request that may be repeated, which first tries an idle connection. Also
+/// returns the time of the dial.
+pub(crate) async fn call_again(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    request: &Request,
+    limit: Duration,
+) -> Result<(Response, Box<dyn ClientLink>, Instant), OperationError> {
+    if let Some((dialled, link)) = endpoint.take_idle(address) {
+        match ask(link, request, REUSE_PATIENCE).await {
+            Err(OperationError::Unknown(_)) => {}
+            answered => return answered.map(|(response, link)| (response, link, dialled)),
+        }
+    }
+
+    let (response, link) = call(endpoint, address, request, limit).await?;
+    Ok((response, link, Instant::now()))
 }
 
 /// Sends a request and returns the response and the open connection.
@@ -55,13 +81,18 @@ pub(crate) async fn call_with(
     limit: Duration,
     refusal: fn(String) -> OperationError,
 ) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
-    let connected = timeout(endpoint.limits().handshake_timeout * 2, endpoint.connect(address));
-    let mut link = match connected.await {
-        Ok(Ok(link)) => link,
-        Ok(Err(error)) if error.is_about_credentials() => return Err(refusal(error.to_string())),
-        Ok(Err(error)) => return Err(OperationError::Unavailable(error.to_string())),
-        Err(_) => return Err(OperationError::Unavailable("timed out connecting".to_owned())),
-    };
+    match endpoint.connect(address).await {
+        Ok(link) => ask(link, request, limit).await,
+        Err(error) if error.is_about_credentials() => Err(refusal(error.to_string())),
+        Err(error) => Err(OperationError::Unavailable(error.to_string())),
+    }
+}
+
+async fn ask(
+    mut link: Box<dyn ClientLink>,
+    request: &Request,
+    limit: Duration,
+) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
     let exchange = async {
         write(&mut *link, request).await?;
         read(&mut *link).await

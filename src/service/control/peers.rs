@@ -7,7 +7,6 @@ use futures::future::join_all;
 use paxos_core::membership::Membership;
 use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::ControlEndpoint;
-use tokio::time::timeout;
 
 use crate::service::control::exchange;
 use crate::service::protocol::addresses::has_address;
@@ -18,10 +17,13 @@ pub(crate) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<Strin
         return Vec::new();
     }
 
-    match timeout(endpoint.limits().handshake_timeout, ControlEndpoint::resolve(name)).await {
-        Ok(Ok(records)) => one_per_node(records),
-        Ok(Err(_)) | Err(_) => Vec::new(),
-    }
+    endpoint.look_up(name).await.map(one_per_node).unwrap_or_default()
+}
+
+/// Waits until each name has an answer, so that a timer which starts then measures no lookup.
+pub(crate) async fn look_up_all(endpoint: &ControlEndpoint, names: impl Iterator<Item = &String>) {
+    let lookups: Vec<_> = names.map(|name| records(endpoint, name)).collect();
+    join_all(lookups).await;
 }
 
 /// Drops the records that usually repeat a node: loopback beside others, and IPv6 beside IPv4.
@@ -65,14 +67,15 @@ pub(crate) async fn resolve_for_member(
     peers: &[String],
     membership: &Membership,
 ) -> Vec<String> {
-    let mut resolved = Vec::new();
-    for peer in peers {
+    let resolve_name = async |peer: &String| {
         let is_member = membership.members().any(|member| has_address(member, peer));
         let may_be_shared = peers.len() == 1 || !is_member;
         let records = if may_be_shared { records(endpoint, peer).await } else { Vec::new() };
-        resolved.extend(if records.len() > 1 { records } else { vec![peer.clone()] });
-    }
-    resolved
+        if records.len() > 1 { records } else { vec![peer.clone()] }
+    };
+
+    let lookups: Vec<_> = peers.iter().map(resolve_name).collect();
+    join_all(lookups).await.concat()
 }
 
 async fn leads_to_several(

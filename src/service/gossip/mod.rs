@@ -9,7 +9,6 @@ mod addresses;
 mod leaders;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -19,14 +18,13 @@ use futures::{FutureExt as _, StreamExt as _};
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::port::Format;
 use paxos_env::{random, time};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::runtime::switch::Switch;
 use crate::service::control::{calls, exchange};
 use crate::service::error::OperationError;
 use crate::service::gossip::leaders::LeaderHints;
 use crate::service::membership::address::moved_to;
-use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::View;
 use crate::service::protocol::gossip_table::{LOAD_BYTES_MAX, Table, Update};
 use crate::service::protocol::message::{Request, Response};
@@ -34,8 +32,6 @@ use crate::service::state::{Phase, State};
 use crate::settings::Settings;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// While a host is missing, the time between control connections to an address without a link.
-const CONTROL_INTERVAL: Duration = Duration::from_secs(1);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One host, as another knows it by gossip.
@@ -193,7 +189,6 @@ async fn run_rounds(gossip: &Gossip, switch: &Switch, settings: &Settings) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut rounds = FuturesUnordered::new();
-    let mut due = BTreeMap::new();
     // Once the membership agrees with the settings, an operator may change it.
     let mut is_recorded = false;
     loop {
@@ -220,12 +215,9 @@ async fn run_rounds(gossip: &Gossip, switch: &Switch, settings: &Settings) {
 
         // A node of an earlier release is connected without answering calls.
         let connected = state.connected();
-        let (reachable, missing): (Vec<_>, Vec<_>) = view
-            .membership
-            .members()
-            .partition(|host| switch.is_reachable(host.id) || connected.contains(&host.id));
-        let peers: Vec<_> =
-            reachable.iter().map(|host| host.id).filter(|id| *id != own.id).collect();
+        let is_reachable = |id: &ReplicaId| switch.is_reachable(*id) || connected.contains(id);
+        let hosts = view.membership.members().map(|host| host.id);
+        let peers: Vec<_> = hosts.filter(|id| *id != own.id).filter(is_reachable).collect();
         let hints = Some(&gossip.leader_hints).filter(|hints| hints.is_enabled());
         if let Some((hints, groups)) = hints.zip(state.groups.get()) {
             hints.update(groups, &view);
@@ -237,22 +229,11 @@ async fn run_rounds(gossip: &Gossip, switch: &Switch, settings: &Settings) {
                 rounds.push(shared.sync(own.id, send).left_future());
             }
         }
-        if missing.is_empty() {
-            continue;
-        }
-        let linked =
-            reachable.iter().filter_map(|host| learned.get(&host.id).or(host.addresses.first()));
-        let linked: Vec<_> = linked.map(|at| canonical(at)).collect();
-        let now = Instant::now();
-        due.retain(|_, at| *at > now);
-        let listed = state.discovery.known().resolved_peers.clone();
-        for address in listed.iter().chain(learned.values()) {
-            if !linked.contains(address) && !due.contains_key(address) {
-                due.insert(address.clone(), now + CONTROL_INTERVAL);
-                let address = address.clone();
-                let send = move |update| send_over_control(gossip, address.clone(), update);
-                rounds.push(gossip.shared.sync(own.id, send).right_future());
-            }
+
+        let unlinked = core::mem::take(&mut state.discovery.known().unlinked);
+        for address in unlinked {
+            let send = move |update| send_over_control(gossip, address.clone(), update);
+            rounds.push(gossip.shared.sync(own.id, send).right_future());
         }
     }
 }

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use paxos_core::ids::ClusterId;
 use paxos_core::membership::Membership;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::base::problem::Problem;
 use crate::service::control::{exchange, peers};
@@ -44,11 +44,10 @@ pub(crate) async fn ask_before_serving(disputes: &Disputes, membership: Membersh
         others.flat_map(|voter| &voter.addresses).map(|address| canonical(address)).collect();
     disputes.note_membership(&membership);
 
-    let resolving = peers::resolve_for_member(&state.endpoint, &discovery.peers, &membership);
-    if let Ok(resolved) = timeout(START_PATIENCE, resolving).await {
-        discovery.known().resolved_peers = resolved;
-    }
-    addresses.extend(discovery.known().resolved_peers.iter().cloned());
+    peers::look_up_all(&state.endpoint, addresses.iter().chain(&discovery.peers)).await;
+    let resolved = peers::resolve_for_member(&state.endpoint, &discovery.peers, &membership).await;
+    addresses.extend(resolved.iter().filter(|peer| !state.is_bound_to(peer)).cloned());
+    discovery.known().resolved_peers = resolved;
 
     let own = state.describe();
     let deadline = Instant::now() + START_PATIENCE;

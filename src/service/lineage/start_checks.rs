@@ -35,6 +35,7 @@ pub(crate) async fn find_original(
     let recorded = recorded.or(view.own_address());
     let addresses: BTreeSet<_> =
         view.addresses().chain(recorded).chain(&state.discovery.peers).collect();
+    peers::look_up_all(&state.endpoint, addresses.iter().copied()).await;
     let limit = state.endpoint.limits().handshake_timeout / 2;
     let probe = async |address: &String| {
         let node = timeout(limit, exchange::describe(&state.endpoint, address, None)).await;

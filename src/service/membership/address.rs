@@ -183,9 +183,8 @@ async fn locate(state: &State, settings: &Settings, own: &Member) -> Location {
     let mut new_address = moved_to(settings, own);
     let mut is_obsolete = !settings.peers.iter().any(|peer| has_address(own, peer));
     if new_address.is_none() || settings.advertise.is_none() {
-        let bound = state.endpoint.local_addr().map(|bound| bound.to_string());
         for address in &own.addresses {
-            if bound.as_ref() == Some(address) {
+            if state.is_bound_to(address) {
                 return Location::Recorded(address.clone());
             }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use paxos_transport_quic::Carrier;
+use paxos_core::ids::ReplicaId;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::base::problem::Problem;
@@ -25,11 +25,13 @@ use crate::service::state::State;
 
 /// How often the member checks which others it is connected to.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The time between attempts to reach a silent address. With the retransmissions of each attempt, a
-/// node that starts there is contacted within about half a second.
-const SILENT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same with TCP. An attempt on a closed TCP port fails at once and is not retransmitted.
-const REFUSED_INTERVAL: Duration = Duration::from_millis(400);
+/// The time between the starts of two probes of a silent address. The endpoint paces their dials, so
+/// that a node which starts there is contacted within about a second.
+const SILENT_INTERVAL: Duration = Duration::from_millis(400);
+/// The time after which a probe that is under way no longer holds up the next.
+const PENDING_MAX: Duration = Duration::from_millis(2250);
+/// The pause after an answer from a member, while this cluster refuses requests.
+const CONTESTED_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an answer, so that handshakes add little load to a cluster that is overloaded.
 const ANSWERED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after an answer from a connected member, at another address than its own.
@@ -60,21 +62,22 @@ async fn probe_missing(members: &Members, directory: &Directory) {
     // The addresses that have answered since this node's orders last changed.
     let mut informed = BTreeSet::new();
     let mut up_members = state.up_members();
-    let has_tcp = state.endpoint.has_carrier(Carrier::Tcp);
-    let retry_interval = if has_tcp { REFUSED_INTERVAL } else { SILENT_INTERVAL };
     let probe = async |address: String| {
+        let began = Instant::now();
         let probe = state.introduce(&address).await;
-        (address, probe)
+        (address, began, probe)
     };
 
     loop {
         tokio::select! {
-            Some((address, probe)) = probes.next() => {
+            Some((address, began, probe)) = probes.next() => {
                 round.insert(String::clone(&address), probe);
                 if let Ok(node) = &round[&address] {
                     let pause = examine(members, &address, node, &round, &mut rivals).await;
                     due.insert(address.clone(), Instant::now() + pause);
                     informed.insert(address);
+                } else if let Some(at) = due.get_mut(&address) {
+                    *at = Instant::min(*at, began + SILENT_INTERVAL);
                 }
                 continue;
             }
@@ -114,20 +117,28 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         }
 
         // A pause that began while a member was connected must not delay its probe (rule J6).
-        let were_up = core::mem::replace(&mut up_members, state.up_members());
-        if were_up.iter().any(|id| !up_members.contains(id)) {
+        if has_lost_member(state, &view, &mut up_members) {
             due.clear();
         }
 
-        // Each probe has a time limit, so only a few per address are pending.
         due.retain(|address, at| *at > now && missing.contains(address));
         for address in missing {
             if !due.contains_key(&address) {
-                due.insert(address.clone(), now + retry_interval);
+                due.insert(address.clone(), now + PENDING_MAX);
                 probes.push(probe(address));
             }
         }
     }
+}
+
+/// Updates `up_members`, and ends the backoff of those that have returned.
+fn has_lost_member(state: &State, view: &View, up_members: &mut Vec<ReplicaId>) -> bool {
+    let were_up = core::mem::replace(up_members, state.up_members());
+    let has_returned = |id| up_members.contains(&id) && !were_up.contains(&id);
+    for member in view.membership.members().filter(|member| has_returned(member.id)) {
+        member.addresses.iter().for_each(|at| state.endpoint.note_contact(&canonical(at)));
+    }
+    were_up.iter().any(|id| !up_members.contains(id))
 }
 
 fn expire_rivals(members: &Members, rivals: &mut Rivals, now: Instant) {
@@ -158,7 +169,7 @@ fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
     let may_have_moved = |peer: &String| !missing.is_empty() && view.own_address() == Some(peer);
     let mut peers = state.discovery.known().resolved_peers.clone();
     peers.retain(|peer| !view.has_address(peer) || may_have_moved(peer));
-    missing.extend(peers);
+    missing.extend(peers.into_iter().filter(|peer| !state.is_bound_to(peer)));
     missing
 }
 
@@ -194,7 +205,7 @@ async fn examine(
         transports::link_on_port(members, view, node);
 
         if state.discovery.known().contest.is_some() {
-            return SILENT_INTERVAL;
+            return CONTESTED_INTERVAL;
         }
         let is_alias = state.up_members().contains(&their_view.replica) && !own.is_copy_of(node);
         return if is_alias { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
@@ -222,6 +233,9 @@ fn note_location(members: &Members, view: &View, node: &Description, address: &s
     }
 
     members.found_at().insert(member.id, address.to_owned());
+    if !members.state.connected().contains(&member.id) {
+        members.state.discovery.known().unlinked.insert(address.to_owned());
+    }
     if let Some(transport) = members.transport.get() {
         transport.suggest_address(member.id, address);
     }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use paxos_core::ids::ReplicaId;
+use paxos_core::pacing::Backoff;
 use paxos_core::port::{ClientConnector, ClientLink, Connecting};
 use paxos_transport_quic::{ControlEndpoint, Identity};
 use tokio::sync::Notify;
@@ -22,9 +23,10 @@ use crate::base::problem::Problems;
 use crate::low_level::remote::client::RemoteClient;
 use crate::low_level::remote::client::channel::Connection;
 use crate::low_level::remote::client::options::RemoteOptions;
+use crate::low_level::remote::client::reconnect::with_jitter;
 use crate::service::blocking::blocking;
 use crate::service::control::certificates::{self, Role};
-use crate::service::control::{exchange, network};
+use crate::service::control::{exchange, network, peers};
 use crate::service::directory::credentials;
 use crate::service::error::ServiceError;
 use crate::service::protocol::description::{Description, View};
@@ -35,8 +37,8 @@ use crate::settings::{Settings, SettingsError};
 use crate::types::error::Rejection;
 use crate::types::machine::StateMachine;
 
-/// The pause after asking all members.
-const REFRESH_PAUSE: Duration = Duration::from_millis(500);
+/// The pauses after asking all members. They grow while no link succeeds.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
 /// How long a dropped client's socket stays open, so that the nodes learn that it has left.
 const LINGER: Duration = Duration::from_millis(1500);
 
@@ -89,10 +91,12 @@ pub(crate) async fn open(
         view: Mutex::new(view),
         outdated: Notify::new(),
         is_replaced: AtomicBool::new(false),
+        has_linked: AtomicBool::new(false),
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(certificates::keep_current(credentials, saved, Role::Client, Problems::default()));
     tasks.spawn(Arc::clone(&members).keep_current());
+    tasks.spawn(Arc::clone(&members).look_up_members());
 
     let connector = Connector { members, _tasks: tasks };
     match Connection::open(Arc::new(connector), options.clone()).await {
@@ -126,7 +130,7 @@ async fn discover(
         if Instant::now() >= deadline {
             return Err(ServiceError::Unreachable(failures.join("; ")));
         }
-        sleep(REFRESH_PAUSE).await;
+        sleep(with_jitter(PAUSES.pause())).await;
     }
 }
 
@@ -157,6 +161,8 @@ struct Members {
     outdated: Notify,
     /// Whether another cluster serves at the known addresses, and no member of this one answers.
     is_replaced: AtomicBool,
+    /// Whether a link has been opened since the members were last asked.
+    has_linked: AtomicBool,
 }
 
 impl Members {
@@ -167,18 +173,30 @@ impl Members {
     /// Follows the membership until it is cancelled: watches one member, and asks all of them if that
     /// fails or a link could not be opened.
     async fn keep_current(self: Arc<Self>) {
+        let mut pauses = PAUSES;
         loop {
             let watched = tokio::select! {
                 watched = self.watch() => watched,
                 () = self.outdated.notified() => None,
             };
-            if watched.is_none() {
-                while !self.ask_all().await {
-                    sleep(REFRESH_PAUSE).await;
+            let mut is_current = watched.is_some();
+            if is_current {
+                pauses.reset();
+            }
+            while !is_current {
+                is_current = self.ask_all().await;
+                if self.has_linked.swap(false, Ordering::Relaxed) {
+                    pauses.reset();
                 }
-                sleep(REFRESH_PAUSE).await;
+                sleep(with_jitter(pauses.next_pause())).await;
             }
         }
+    }
+
+    /// Looks up the members' names now, so that a failover need not wait for that.
+    async fn look_up_members(self: Arc<Self>) {
+        let addresses: Vec<_> = self.view().addresses().cloned().collect();
+        peers::look_up_all(&self.endpoint, addresses.iter()).await;
     }
 
     /// Waits for the member that last answered to report a change, or that there was none.
@@ -244,8 +262,12 @@ impl Members {
         let limit = self.endpoint.limits().handshake_timeout;
         let mut failure = "it is no longer a member".to_owned();
         for address in member.map(|member| member.addresses).unwrap_or_default() {
-            let error = match exchange::call(&self.endpoint, &address, &request, limit).await {
-                Ok((Response::Accepted, link)) => return Ok(link),
+            let error = match exchange::call_again(&self.endpoint, &address, &request, limit).await
+            {
+                Ok((Response::Accepted, link, _)) => {
+                    self.has_linked.store(true, Ordering::Relaxed);
+                    return Ok(link);
+                }
                 other => exchange::failure(other),
             };
             failure = format!("{address}: {error}");

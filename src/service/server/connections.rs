@@ -29,6 +29,8 @@ use crate::service::state::State;
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
+/// How long a connection stays open after a description. Its caller reuses it for less time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const WAITS_TO_JOIN: &str = "the node at its address has not started a replica";
 
 /// Answers connections until it is cancelled. The endpoint limits their number.
@@ -49,7 +51,21 @@ pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
 async fn serve_stream(parts: Arc<Parts>, stream: ControlStream) -> io::Result<()> {
     let state = &parts.state;
     let ControlStream { mut link, caller, .. } = stream;
-    let request = timeout(state.request_timeout(), exchange::read(&mut *link)).await?;
+    let mut request = timeout(state.request_timeout(), exchange::read(&mut *link)).await?;
+    while let Ok(Request::Describe { member, caller: description }) = request {
+        if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
+            let address = canonical(&address);
+            state.endpoint.note_contact(&address);
+            parts.members.note_contact(address, description.map(|boxed| *boxed)).await;
+        }
+        let response = Response::Description(Box::new(state.describe()));
+        timeout(state.request_timeout(), exchange::write(&mut *link, &response)).await??;
+
+        let next = timeout(IDLE_TIMEOUT, exchange::read(&mut *link)).await;
+        let Ok(next @ Ok(_)) = next else { return Ok(()) };
+        request = next;
+    }
+
     let Ok(Request::Admin(line)) = &request else {
         let limit = state.operation_timeout().saturating_mul(2).max(WATCH_TIMEOUT * 2);
         return timeout(limit, answer(&parts, link, &caller, request)).await.unwrap_or(Ok(()));
@@ -92,15 +108,6 @@ async fn answer(
             }
             Err(error) => Err(error),
         },
-        Ok(Request::Describe { member, caller: description }) => {
-            if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
-                parts
-                    .members
-                    .note_contact(canonical(&address), description.map(|boxed| *boxed))
-                    .await;
-            }
-            Ok(Response::Description(Box::new(state.describe())))
-        }
         Ok(Request::Watch(known)) => {
             tokio::select! {
                 _ = timeout(WATCH_TIMEOUT, later_membership(state, known)) => {}
@@ -143,6 +150,7 @@ async fn on_replica(
     let node = state.node().ok_or_else(not_started)?;
     if let Request::Join { address, key, as_observer } = request {
         check_joiner(&parts.members, caller, &address).await?;
+        state.endpoint.note_contact(&canonical(&address));
         admit::admit(&parts.members, node, &canonical(&address), key, as_observer).await?;
         return Ok(Response::Accepted);
     }
@@ -150,6 +158,7 @@ async fn on_replica(
         if !caller.may_be_node_at(&address) {
             return Err(not_a_node_at(&address.escape_debug().to_string()));
         }
+        state.endpoint.note_contact(&canonical(&address));
         address::answer_move(state, node, caller, &canonical(&address), process).await?;
         return Ok(Response::Accepted);
     }

@@ -39,6 +39,9 @@ pub(crate) struct Known {
     /// The addresses of members that contacted this node while it was empty, and are not among
     /// its peers.
     pub(crate) contacts: BTreeSet<String>,
+    /// The addresses at which members without a link have answered, other than their recorded ones.
+    /// Gossip takes them.
+    pub(crate) unlinked: BTreeSet<String>,
     /// The format of a restored or recovered replica that has never run.
     pub(crate) unstarted: Option<Format>,
     /// This node's address, while the membership may have another.

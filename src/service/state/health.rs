@@ -143,10 +143,19 @@ impl State {
         Some(Problem::unready("stalled", cause, "restart this node"))
     }
 
+    fn slow_lookups(&self) -> Option<Problem> {
+        let (name, delay) = self.endpoint.slowest_lookup()?;
+        let cause = format!("a DNS lookup of {name:?} has taken {} s", delay.as_secs());
+        let remedy =
+            "check this machine's name servers; until then, a changed address is found late";
+        Some(Problem::warning("slow_lookups", cause, remedy))
+    }
+
     /// Returns the report, except for whether a host's groups need it, which takes a scan of them.
     fn report_in(&self, phase: &Phase) -> HealthReport {
         let mut report = HealthReport::new(self.format.get().map(|format| format.replica));
         let mut problems = self.problems.list();
+        problems.extend(self.slow_lookups());
         if *self.closing.borrow() {
             let stopping = Problem::stopping();
             problems.retain(|problem| *problem != stopping);

@@ -33,7 +33,7 @@ use crate::types::error::StopReason;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
 /// (rule J6).
-pub(crate) const FOUNDING_DELAY: Duration = Duration::from_millis(1500);
+pub(crate) const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 
 /// How often a starting node checks whether it has caught up.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
@@ -169,6 +169,11 @@ impl State {
         drop(self.closing.subscribe().wait_for(|closing| *closing).await);
     }
 
+    /// Returns whether this process listens at exactly this address, and so need not dial it.
+    pub(crate) fn is_bound_to(&self, address: &str) -> bool {
+        self.endpoint.local_addr().is_some_and(|bound| address.parse() == Ok(bound))
+    }
+
     /// Asks the node at `address` for its description, and gives it this member's.
     pub(crate) async fn introduce(&self, address: &str) -> Probe {
         let own = self.describe();
@@ -188,7 +193,7 @@ impl State {
         let started = self.view();
         let unstarted = unstarted.filter(|_| started.is_none());
         let mut profile = self.discovery.profile(unstarted.is_some(), self.connected());
-        let running = self.node().map(|node| node.shared());
+        let running = self.node().map(AnyReplica::shared);
         profile.incarnation =
             running.map(|shared| shared.published(|own| own.status.incarnation.bits()));
 

@@ -15,7 +15,8 @@ use crate::service::protocol::own_report::{Insight, SeenEvent, Subject};
 
 /// The most elections that are kept, and the most changes of members.
 const EVENTS_MAX: usize = 5;
-/// A leader that shuts down is unreachable within this time after it has handed over.
+/// A leader of an earlier release does not announce its shutdown. It is unreachable within this time
+/// after it has handed over.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(3);
 
 /// Group 0, as this node sees it at one moment.
@@ -24,6 +25,8 @@ pub(super) struct Sample {
     pub(super) own: ReplicaId,
     pub(super) leader: Option<Ballot>,
     pub(super) handed_over: Option<HandedOver>,
+    /// The last leadership whose holder has announced its shutdown.
+    pub(super) shut_down: Option<Ballot>,
     pub(super) connected: Vec<ReplicaId>,
     pub(super) membership: Membership,
     /// A node that catches up passes through memberships of the past.
@@ -40,6 +43,7 @@ struct Election {
 enum Cause {
     Start,
     HandedOver(ReplicaId, &'static str),
+    ShutDown(ReplicaId),
     Unreachable(ReplicaId),
     SteppedDown(ReplicaId),
 }
@@ -88,6 +92,9 @@ impl Events {
             (None, _) => Cause::Start,
             (Some(former), Some(note)) if (note.ballot, note.to) == (former, ballot.leader()) => {
                 Cause::HandedOver(sample.own, note.cause)
+            }
+            (Some(former), _) if sample.shut_down == Some(former) => {
+                Cause::ShutDown(former.leader())
             }
             (Some(former), _) if self.absent.contains_key(&former.leader()) => {
                 Cause::Unreachable(former.leader())
@@ -168,6 +175,7 @@ impl Election {
             Cause::HandedOver(former, why) => {
                 (Insight::Initiator, format!("{former} handed over: {why}"))
             }
+            Cause::ShutDown(former) => (role, format!("{former} was shut down")),
             Cause::Unreachable(former) => (role, format!("{former} stopped or was unreachable")),
             Cause::SteppedDown(former) if former == winner => {
                 (role, "it had lost its quorum, stalled or restarted".to_owned())
@@ -245,6 +253,7 @@ mod tests {
             own: ReplicaId::new(own),
             leader: Some(Ballot::new(leader.into(), ReplicaId::new(leader))),
             handed_over: None,
+            shut_down: None,
             connected: connected.iter().copied().map(ReplicaId::new).collect(),
             membership: Membership::majority(voters).expect("valid voters"),
             has_caught_up: true,
@@ -282,6 +291,19 @@ mod tests {
             "10s replica 1 became leader: it found no leader after its start",
         ];
         assert_eq!(lines(&[&winner, &former]), expected);
+    }
+
+    #[test]
+    fn shutdown_is_told_from_a_crash() {
+        let after = |shut_down| {
+            lines(&[&observed([
+                sample(2, 1, &[1], 2),
+                Sample { shut_down, ..sample(2, 2, &[], 2) },
+            ])])
+        };
+        let ballot = Ballot::new(1, ReplicaId::new(1));
+        assert_eq!(after(Some(ballot)), ["9s replica 2 became leader: replica 1 was shut down"]);
+        assert!(after(None)[0].ends_with("replica 1 stopped or was unreachable"));
     }
 
     #[test]

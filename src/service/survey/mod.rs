@@ -127,6 +127,7 @@ impl Surveyor {
             own: published.status.replica,
             leader: published.status.leader,
             handed_over: published.handed_over,
+            shut_down: published.shut_down,
             connected: published.status.connected_peers.clone(),
             membership: published.membership.clone(),
             has_caught_up,

@@ -102,7 +102,7 @@ fn two_wiped_nodes_serve_nothing_until_the_survivor_is_recovered() {
 }
 
 /// **J6** A member contacts the addresses of the members that it is not connected to. An empty node
-/// does not agree to found a cluster in its first 1.5 seconds, nor while it knows of such a member.
+/// does not agree to found a cluster in its first two seconds, nor while it knows of such a member.
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {

@@ -46,6 +46,11 @@ async fn reported_problems_and_a_stuck_query_show_in_health_and_metrics() {
         ready(&node).await;
     }
 
+    node.problems().report(Problem::unready("state_damaged", "the key \"Ada\"", "wait"));
+    let page = node.probes().get("/readyz").body;
+    assert!(page.contains("state_damaged") && !page.contains("Ada"), "{page}");
+    node.problems().clear("state_damaged");
+
     let (release, released) = std::sync::mpsc::channel::<()>();
     let query = node.read(move |_| tokio::task::block_in_place(|| released.recv().is_ok()));
     let observe = async {

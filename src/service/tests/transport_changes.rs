@@ -113,6 +113,8 @@ fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed
         let old = site.founded().await;
         old[2].shutdown().await.unwrap();
         eventually("a reply", async || old[0].execute("x".repeat(200_000)).await.ok()).await;
+        // Both must know that it is committed, because the adapter cannot carry it.
+        join_all(old[..2].iter().map(|node| node.read(|_| ()))).await;
         old[1].shutdown().await.unwrap();
         old[0].shutdown().await.unwrap();
 

@@ -1,7 +1,7 @@
 //! Clusters over TCP, over a custom carrier, and while they change their carrier.
 
 use std::io;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
@@ -98,6 +98,20 @@ async fn tcp_tells_a_caller_why_its_certificate_is_refused() {
     };
     let refusal = eventually("the refusal", refusal).await;
     assert!(refusal.contains("member or client"), "{refusal}");
+}
+
+#[tokio::test]
+async fn silent_sockets_do_not_keep_a_caller_out() {
+    let site = Site::new().await;
+    let mut settings = site.settings(0).transport([Tcp]);
+    settings.network.handshakes_max = 4;
+    settings.network.handshake_timeout = PATIENCE;
+    let caller = dialer(&settings);
+    let _node = alone(settings).await;
+
+    let address = &site.addresses[0];
+    let _silent: Vec<_> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
+    describe(&caller, address, None).await.unwrap();
 }
 
 /// A stream that is not `Sync`.

@@ -14,6 +14,9 @@ use super::site::{POLL, Site};
 use crate::runtime::status::Leadership;
 use crate::service::ServiceError;
 
+/// A node may know an address under two names, and dials each at most 205 times a minute.
+const DIALS_PER_MINUTE_MAX: usize = 410;
+
 pub(super) async fn run_until_broken(site: &Site) {
     while site.outcome.borrow().broken.is_none() {
         sleep(POLL).await;
@@ -27,6 +30,7 @@ pub(super) async fn run_until_broken(site: &Site) {
             check_copies(site);
         }
         check_leaders(site);
+        check_dials(site);
         // Tokens are promised to rise only while the clocks are right.
         for (cluster, token) in recorder::take_tokens() {
             if !site.has_begun(Action::ClockJump) {
@@ -44,6 +48,14 @@ pub(super) fn check_copies(site: &Site) {
             .check_safety()
             .map_err(|detail| Check::LastCopy.broken("a needed backup was deleted", detail)),
     );
+}
+
+fn check_dials(site: &Site) {
+    let dials = site.world.most_unanswered_dials();
+    if dials > DIALS_PER_MINUTE_MAX {
+        let detail = format!("{dials} dials in a minute");
+        site.check(Err(Check::Speed.broken("a silent address is dialled too often", detail)));
+    }
 }
 
 fn check_leaders(site: &Site) {

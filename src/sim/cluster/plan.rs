@@ -128,6 +128,8 @@ pub enum Action {
     ReuseName,
     /// Rolls out a build that panics on some commands of its tables, and then its correction.
     FaultyRelease,
+    /// Makes the lookups of host names slow, or fail, for a while.
+    BadLookups,
     /// Rolls out and raises the next of five releases as the manual says, in a seed without mistakes.
     NextRelease,
     /// Restores a backup as the manual says, under the release that took it, in such a seed.
@@ -141,7 +143,7 @@ impl Action {
     }
 
     pub(crate) fn is_fault(self) -> bool {
-        (Self::PowerLoss..=Self::FaultyRelease).contains(&self.base())
+        (Self::PowerLoss..=Self::BadLookups).contains(&self.base())
     }
 
     /// Returns the kinds that are another kind under other circumstances.
@@ -213,6 +215,7 @@ impl Action {
             Self::InterruptCopy
             | Self::DamageState
             | Self::FaultyRelease
+            | Self::BadLookups
             | Self::NextRelease
             | Self::RestoreAsTaken => 0,
             Self::RestoreElsewhere
@@ -488,16 +491,18 @@ fn draw_variants(mut rng: Rng, setup: &mut Setup, steps: &mut [Step], options: &
     }
 }
 
-/// Inserts a faulty release into some plans. The other steps keep their numbers and their draws.
-fn draw_faulty_release(mut rng: Rng, hazards: &[Option<Hazard>], steps: &mut Vec<Step>) {
+/// Inserts a step into some plans. The other steps keep their numbers and their draws.
+fn draw_insertion(mut rng: Rng, action: Action, hazards: &[Option<Hazard>], steps: &mut Vec<Step>) {
     if !steps.is_empty() && !rng.chance(400) {
         return;
     }
 
-    let lead_millis = if rng.chance(400) { rng.below(10_000) } else { 60_000 };
+    // Bad lookups matter only to the steps that they overlap.
+    let overlaps = rng.chance(400) || action == Action::BadLookups;
+    let lead_millis = if overlaps { rng.below(10_000) } else { 60_000 };
     let step = Step {
         number: steps.len() + 1,
-        action: Action::FaultyRelease,
+        action,
         seed: rng.bits(),
         lead: Duration::from_millis(lead_millis),
         hazard: *rng.pick(hazards),
@@ -587,7 +592,10 @@ fn draw_steps(mut rng: Rng, setup: &mut Setup, options: &Options, has_tables: bo
         setup.layout.has_segments = steps.iter().any(|step| step.action == Action::RecoverDamaged);
     }
     if has_tables && cfg!(panic = "unwind") && options.actions.contains(&Action::FaultyRelease) {
-        draw_faulty_release(rng.fork(), &hazards, &mut steps);
+        draw_insertion(rng.fork(), Action::FaultyRelease, &hazards, &mut steps);
+    }
+    if setup.naming != Naming::Addresses && options.actions.contains(&Action::BadLookups) {
+        draw_insertion(rng.fork(), Action::BadLookups, &[None], &mut steps);
     }
     steps
 }

@@ -8,7 +8,7 @@
 //! | `/status.json` | The [`Overview`](crate::Overview), with the verdict, the merges and each host's measurements. |
 //! | `/readyz`, `/livez`, `/metrics` | The library's [`Probes`](paxos::operations::admin::Probes). |
 //!
-//! There is no authentication, and the boundaries of shards reveal keys.
+//! There is no authentication, so the pages show no user's key.
 
 mod page;
 mod report;

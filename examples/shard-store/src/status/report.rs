@@ -53,7 +53,7 @@ impl Report {
             start: key::describe(&merge.span.start),
         });
 
-        let report = Self {
+        let mut report = Self {
             verdict: Verdict::default(),
             overview: hosted.overview(),
             merges: merges.collect(),
@@ -61,7 +61,22 @@ impl Report {
             level: hosted.service().level(),
             skipped_seconds: hosted.store().environment().skipped().as_secs(),
         };
+        report.remove_data();
         Self { verdict: report.judge(), ..report }
+    }
+
+    /// Anyone may read the status port, and the boundaries of shards are users' keys.
+    fn remove_data(&mut self) {
+        let Overview { shards, splits, .. } = &mut self.overview;
+        let of_shards =
+            shards.iter_mut().flat_map(|row| row.end.iter_mut().chain([&mut row.start]));
+        let of_splits = splits.iter_mut().map(|row| &mut row.start);
+        let of_merges = self.merges.iter_mut().map(|row| &mut row.start);
+        of_shards.chain(of_splits).chain(of_merges).for_each(key::withhold_name);
+
+        for problem in self.vitals.values_mut().flat_map(|vitals| &mut vitals.problems) {
+            *problem = problem.without_data();
+        }
     }
 
     pub(super) fn is_reachable(&self, id: u16) -> bool {

@@ -34,6 +34,11 @@ fn flushed_shards_are_merged_and_the_other_database_stays() {
         retry(&mut client, "INFO").contains(r"\nshards:19\r").then_some(())
     });
 
+    for path in ["/details", "/status.json"] {
+        let page = cluster.page(1, path);
+        assert!(page.contains("(withheld)") && !page.contains("key0") && !page.contains("key1"));
+    }
+
     for request in ["FLUSHDB", "SET last kept"] {
         assert_eq!(retry(&mut client, request), "OK");
     }

@@ -6,7 +6,7 @@ pub(crate) mod channel;
 mod explicit_sessions;
 pub(crate) mod options;
 pub(super) mod progress;
-mod reconnect;
+pub(crate) mod reconnect;
 #[cfg(feature = "service")]
 pub(crate) mod routed;
 pub(crate) mod session;

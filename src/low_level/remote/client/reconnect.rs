@@ -314,7 +314,7 @@ fn redirect_target(
 }
 
 /// Returns a random duration between half of `pause` and all of it.
-fn with_jitter(pause: Duration) -> Duration {
+pub(crate) fn with_jitter(pause: Duration) -> Duration {
     let random = random::next_u64() as u16;
     pause / 2 + pause / 2 * u32::from(random) / u32::from(u16::MAX)
 }

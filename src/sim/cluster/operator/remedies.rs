@@ -89,6 +89,7 @@ pub(super) fn may_last(name: &str) -> bool {
             | "groups_zone_dependent"
             | "image_failed"
             | "slow_disk"
+            | "slow_lookups"
             | "slow_network"
             | "backup_failed"
             | "backup_slow"

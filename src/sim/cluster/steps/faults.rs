@@ -14,7 +14,7 @@ use crate::sim::cluster::app::{corrupt_next_apply, is_state_file};
 use crate::sim::cluster::checks::quorums::{check_election, check_votes};
 use crate::sim::cluster::node::{DIR, DISK_BYTES, Node};
 use crate::sim::cluster::site::{Disturbance, Site};
-use crate::sim::cluster::world::{FrozenClock, Process};
+use crate::sim::cluster::world::{FrozenClock, Lookups, Process};
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {
@@ -324,5 +324,27 @@ pub(super) async fn store_fault(site: &Site, rng: &mut Rng) -> Done {
     let fault = site.bucket.inject_random(rng);
     site.note(format_args!("  {fault}"));
     linger(rng).await;
+    Some(true)
+}
+
+/// Gives bad name servers to all machines or to some, and restarts a node meanwhile.
+pub(super) async fn bad_lookups(site: &Site, rng: &mut Rng) -> Done {
+    let delay = Duration::from_millis(*rng.pick(&[0, 700, 5000, 5000, 10_000]));
+    let lookups = Lookups { delay, fails: delay.is_zero() || rng.chance(300) };
+    let share = *rng.pick(&[500, 1000]);
+    site.note(format_args!("  {} % of the machines get {lookups:?}", share / 10));
+
+    let _disturbance = site.disturb();
+    for node in site.nodes.iter().filter(|_| rng.chance(share)) {
+        node.machine.set_lookups(lookups);
+    }
+    Outage::crash(site, &site.shuffled(rng)[..1], rng).end();
+    sleep(delay * 2).await;
+    linger(rng).await;
+
+    site.nodes.iter().for_each(|node| node.machine.set_lookups(Lookups::default()));
+    // The last lookups end, and those of the meantime may have given outdated answers.
+    site.note_readdressing(delay);
+    sleep(delay).await;
     Some(true)
 }

@@ -137,6 +137,7 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::FailBesideLaggard => circumstances::fail_beside_laggard(site, rng).boxed_local(),
         Action::ReuseName => circumstances::reuse_name(site, rng).boxed_local(),
         Action::FaultyRelease => faulty_release::roll_out(site, rng).boxed_local(),
+        Action::BadLookups => faults::bad_lookups(site, rng).boxed_local(),
         Action::NextRelease => correct_service::next_release(site, rng).boxed_local(),
         Action::RestoreAsTaken => correct_service::restore_as_taken(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),

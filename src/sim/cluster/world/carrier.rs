@@ -83,6 +83,11 @@ impl StreamCarrier for SimCarrier {
         for pause in CONNECT_PAUSES {
             let answer =
                 with_network(&process, |network, _| network.connect(process.id(), address))?;
+            if pause == CONNECT_PAUSES[0] && !matches!(answer, Some(Ok(_))) {
+                with_network(&process, |network, now| {
+                    network.note_unanswered(now, process.id(), address);
+                })?;
+            }
             if let Some(id) = answer.transpose()? {
                 let stream = SimStream { process, id };
                 stream.record("connects to", address);

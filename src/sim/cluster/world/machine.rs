@@ -3,8 +3,8 @@
 use core::fmt;
 use core::time::Duration;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use paxos_env::thread::Work;
@@ -30,6 +30,7 @@ struct State {
     write_delay: AtomicU64,
     /// The milliseconds that a busy machine adds to each job of the blocking pool.
     job_delay: AtomicU64,
+    lookups: Mutex<Lookups>,
     power_cuts: AtomicU64,
     is_power_cut_planned: AtomicBool,
 }
@@ -44,6 +45,13 @@ pub(crate) struct Speeds {
     pub(crate) write_millis: u64,
 }
 
+/// How a machine's name servers behave.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Lookups {
+    pub(crate) delay: Duration,
+    pub(crate) fails: bool,
+}
+
 impl Machine {
     pub(super) fn new(world: World, name: String) -> Self {
         let id = world.network().links.add_machine();
@@ -55,6 +63,7 @@ impl Machine {
             clock_error: AtomicI64::new(0),
             write_delay: AtomicU64::new(0),
             job_delay: AtomicU64::new(0),
+            lookups: Mutex::default(),
             power_cuts: AtomicU64::new(0),
             is_power_cut_planned: AtomicBool::new(false),
         }))
@@ -106,6 +115,14 @@ impl Machine {
     /// Slows the blocking pool, on which tables apply their commands. Votes are as fast as before.
     pub(crate) fn set_job_delay(&self, delay: Duration) {
         self.0.job_delay.store(millis(delay), Relaxed);
+    }
+
+    pub(crate) fn set_lookups(&self, lookups: Lookups) {
+        *lock(&self.0.lookups) = lookups;
+    }
+
+    pub(super) fn lookups(&self) -> Lookups {
+        *lock(&self.0.lookups)
     }
 
     /// Returns how much longer than usual `work` takes.

@@ -37,7 +37,7 @@ use paxos_transport_quic::CustomCarrier;
 
 pub(crate) use self::carrier::SimCarrier;
 pub(crate) use self::failure::WorldFailure;
-pub(crate) use self::machine::{Machine, Speeds};
+pub(crate) use self::machine::{Lookups, Machine, Speeds};
 use self::names::Names;
 use self::network::Network;
 pub(crate) use self::process::{FrozenClock, Process};
@@ -150,6 +150,11 @@ impl World {
     pub(crate) fn set_name(&self, name: &str, addresses: &[IpAddr]) {
         self.record(format_args!("{name} resolves to {addresses:?}"));
         lock(&self.shared.names).set(name, addresses);
+    }
+
+    /// Returns the most dials without an answer that any node has made to one address in a minute.
+    pub(crate) fn most_unanswered_dials(&self) -> usize {
+        self.network().most_unanswered
     }
 
     /// Returns the process of [`World::block_on`], which has a machine of its own.

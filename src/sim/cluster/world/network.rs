@@ -90,6 +90,9 @@ pub(super) struct Network {
     /// Indexed by [`SocketId`].
     sockets: Vec<Socket>,
     listeners: BTreeMap<ListenerId, Listener>,
+    /// The times of each node's dials in the last minute that got no answer.
+    unanswered: BTreeMap<(ProcessId, SocketAddr), VecDeque<u64>>,
+    pub(super) most_unanswered: usize,
 }
 
 fn wake(waker: &mut Option<Waker>) {
@@ -105,12 +108,24 @@ impl Network {
             endpoints: Vec::new(),
             sockets: Vec::new(),
             listeners: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            most_unanswered: 0,
         }
     }
 
     pub(super) fn add_process(&mut self, now: u64, machine: MachineId) -> ProcessId {
         self.endpoints.push(Endpoint { machine, arrivals: BinaryHeap::new(), active_at: now });
         self.endpoints.len() - 1
+    }
+
+    /// Counts a dial that was refused or is silent, unless the process only runs clients.
+    pub(super) fn note_unanswered(&mut self, now: u64, process: ProcessId, address: SocketAddr) {
+        if self.listeners.values().any(|listener| listener.process == process) {
+            let times = self.unanswered.entry((process, address)).or_default();
+            times.retain(|time| time + 60_000 > now);
+            times.push_back(now);
+            self.most_unanswered = self.most_unanswered.max(times.len());
+        }
     }
 
     /// Closes all that `process` has open.

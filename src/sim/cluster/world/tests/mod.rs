@@ -3,6 +3,7 @@
 mod broken_links;
 mod distances;
 mod fixtures;
+mod lookups;
 mod network;
 mod nodes;
 mod processes;

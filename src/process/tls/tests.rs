@@ -1,0 +1,71 @@
+//! Turns for handshakes.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use futures::future::join_all;
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+
+use super::*;
+
+const BUFFER_BYTES: usize = 16 << 10;
+const MOMENT: Duration = Duration::from_millis(100);
+
+fn server() -> Arc<Tls> {
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let key = Pem::Text(made.signing_key.serialize_pem());
+    Tls::load(TlsOptions::new(Pem::Text(made.cert.pem()), key)).unwrap()
+}
+
+/// Returns the client's and the server's end of a stream on which a `ClientHello` was sent.
+async fn greeted() -> (DuplexStream, DuplexStream) {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    let mut client = ClientConnection::new(config.into(), "localhost".try_into().unwrap()).unwrap();
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).unwrap();
+
+    let (mut near, far) = duplex(BUFFER_BYTES);
+    near.write_all(&hello).await.unwrap();
+    (near, far)
+}
+
+/// Runs the server for a moment. Returns whether it has answered the client.
+async fn is_answered(tls: &Tls, mut near: DuplexStream, far: DuplexStream) -> bool {
+    drop(timeout(MOMENT, tls.accept(far, None)).await);
+    near.read_u8().await.is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshake_waits_for_a_turn_and_is_skipped_if_its_client_has_left() {
+    let tls = server();
+    let all_turns = tls.turns.acquire_many(tls.turns.available_permits() as u32).await;
+    let (near, far) = greeted().await;
+    assert!(!is_answered(&tls, near, far).await);
+    drop(all_turns);
+
+    let (mut near, far) = greeted().await;
+    near.shutdown().await.unwrap();
+    assert!(!is_answered(&tls, near, far).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_fall_silent_hold_no_turn() {
+    let tls = server();
+    let mut streams = Vec::new();
+    for _ in 0..tls.turns.available_permits() {
+        streams.extend([duplex(BUFFER_BYTES), greeted().await]);
+    }
+    let (_clients, silent): (Vec<_>, Vec<_>) = streams.into_iter().unzip();
+
+    let (near, far) = greeted().await;
+    tokio::select! {
+        biased;
+        _ = join_all(silent.into_iter().map(|far| tls.accept(far, None))) => unreachable!(),
+        is_answered = is_answered(&tls, near, far) => assert!(is_answered),
+    }
+}

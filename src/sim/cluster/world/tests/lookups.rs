@@ -1,0 +1,109 @@
+//! Clusters whose host names resolve slowly, or not at all.
+
+use core::time::Duration;
+
+use futures::future::join_all;
+
+use super::SECOND;
+use super::fixtures::{Cluster, Member, logging_world};
+use super::nodes::settings;
+use crate::Settings;
+use crate::sim::cluster::world::{Lookups, Machine};
+
+const SLOW: Lookups = Lookups { delay: Duration::from_secs(5), fails: false };
+
+fn named_settings(machine: &Machine) -> Settings {
+    let mut settings = settings();
+    settings.peers = ["a:7000", "b:7000", "c:7000"].map(String::from).to_vec();
+    settings.advertise = Some(format!("{}:7000", machine.name()));
+    settings.expected_peers = 0;
+    settings
+}
+
+fn start_ready(cluster: &Cluster, machine: &Machine) -> Member {
+    cluster.run(async {
+        let member = Member::start(machine, named_settings(machine)).await;
+        member.ready().await;
+        member
+    })
+}
+
+/// Founds a cluster on the first three of four machines.
+fn found(lookups: Lookups) -> Cluster {
+    let world = logging_world();
+    let machines = ["a", "b", "c", "d"].map(|name| world.add_machine(name)).to_vec();
+    for machine in &machines {
+        world.set_name(machine.name(), &[machine.address()]);
+        machine.set_lookups(lookups);
+    }
+
+    let mut cluster = Cluster { world, machines, members: Vec::new() };
+    let founders = cluster.machines[..3].iter();
+    let starts = founders.map(|machine| Member::start(machine, named_settings(machine)));
+    cluster.members = cluster.run(join_all(starts));
+    cluster.run(join_all(cluster.members.iter().map(Member::ready)));
+    cluster
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn nodes_found_restart_and_join_while_lookups_take_five_seconds() {
+    let cluster = found(SLOW);
+    cluster.members[2].process.kill();
+    let restarted = start_ready(&cluster, &cluster.machines[2]);
+    let joined = start_ready(&cluster, &cluster.machines[3]);
+
+    cluster.run(joined.add(1)).unwrap();
+    let warning = restarted.problem("slow_lookups").expect("health names the lookups");
+    assert!(warning.cause.contains(":7000"), "{warning}");
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn last_good_answer_reaches_a_member_that_restarts_while_lookups_fail() {
+    let cluster = found(Lookups::default());
+    let failing = Lookups { fails: true, ..SLOW };
+    cluster.machines.iter().for_each(|machine| machine.set_lookups(failing));
+    cluster.members[2].process.kill();
+
+    let machine = &cluster.machines[2];
+    let restarted = cluster.run(Member::start(machine, named_settings(machine)));
+    cluster.world.run_for(20 * SECOND).unwrap();
+    cluster.run(restarted.add(1)).unwrap();
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn member_is_found_at_once_under_a_changed_address() {
+    let cluster = found(Lookups::default());
+    let machine = &cluster.machines[2];
+    cluster.members[2].process.kill();
+    cluster.world.run_for(60 * SECOND).unwrap();
+    assert!(cluster.world.most_unanswered_dials() <= 205);
+
+    machine.set_address(cluster.world.new_address());
+    cluster.world.set_name("c", &[machine.address()]);
+    let began = cluster.world.now();
+    start_ready(&cluster, machine);
+    assert!(cluster.world.now().saturating_sub(began) < 3 * SECOND);
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn empty_node_that_lists_only_itself_is_reached_under_a_changed_address() {
+    for outage_millis in [10_000, 10_700, 11_400] {
+        let cluster = found(Lookups::default());
+        cluster.members[2].process.kill();
+        cluster.machines[2].cut_power();
+        cluster.world.run_for(Duration::from_millis(outage_millis)).unwrap();
+        cluster.run(cluster.members[0].add(1)).unwrap();
+
+        let machine = &cluster.machines[3];
+        cluster.world.set_name("c", &[machine.address()]);
+        let mut settings = named_settings(&cluster.machines[2]);
+        settings.peers = vec!["c:7000".to_owned()];
+        let empty = cluster.run(Member::start(machine, settings));
+        cluster.run(empty.ready());
+        assert_eq!(cluster.run(empty.count()), Ok(1), "it has founded a cluster");
+    }
+}

@@ -119,7 +119,7 @@ fn group_that_loses_a_quorum_unknown_to_the_catalog_is_recovered() {
         let lost = shrink_unknown_to_the_catalog(&site).await;
 
         // These elect a leader first, so that the first host's vote cannot revive a report.
-        let _third = site.host(2).await;
+        let third = site.host(2).await;
         let _others = site.ready_hosts([3, 4]).await;
         let first = site.host(0).await;
         sleep(Duration::from_secs(10)).await;
@@ -131,6 +131,7 @@ fn group_that_loses_a_quorum_unknown_to_the_catalog_is_recovered() {
         let report = report.await;
         assert_eq!(report.lost, [lost]);
         assert_eq!(report.error, None);
-        assert_eq!(total(&first, 1).await, 11);
+        let survivor = if report.survivor == first.id() { &first } else { &third };
+        assert_eq!(total(survivor, 1).await, 11);
     });
 }

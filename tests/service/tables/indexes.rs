@@ -391,10 +391,15 @@ async fn blocked_move_is_tried_again_only_after_one_of_its_two_rows_has_changed(
     }
 }
 
-#[test]
-fn migration_at_a_level_that_the_previous_release_supports_is_refused() {
+#[tokio::test]
+async fn migration_at_a_level_that_the_previous_release_supports_is_refused_for_data() {
+    let previous = Release { has_migrations: false, ..MIGRATING };
+    let blank = tempdir().unwrap();
+    drop(open(&blank, previous).unwrap());
+    open(&blank, MIGRATING).unwrap();
+
     let dir = tempdir().unwrap();
-    drop(open(&dir, Release { has_migrations: false, ..MIGRATING }).unwrap());
+    apply(&mut open(&dir, previous).unwrap(), vec![vec![Step::Insert(1, Tags::new())]]).await;
     let error = open(&dir, MIGRATING).unwrap_err();
     assert!(error.to_string().contains("a level above 1"), "{error}");
 }

@@ -238,6 +238,8 @@ fn group_whose_only_state_is_damaged_beside_an_empty_joiner_counts_as_lost() {
         let returned = site.cluster.open_with(joiner, open).await.unwrap().host();
         let leader = async || returned.node::<DiskSum>(CREATED).await.ok()?.status().replica.leader;
         eventually("the joiner to follow the damaged voter", leader).await;
+        // The hosts take calls once they have exchanged heartbeats.
+        sleep(Duration::from_secs(1)).await;
 
         let report = recover_group(&host, CREATED).await.unwrap();
         assert_eq!(report.damaged, [from]);

@@ -75,8 +75,8 @@ pub(super) struct History<'a> {
 /// Names the remedy for data that needs a migration which this release cannot run.
 pub(super) fn run_release_with(name: &str) -> String {
     format!(
-        "run the release that has the function of {name:?}, raise the cluster to its level, and wait \
-         until health no longer shows `migrating`"
+        "run the release that has the function of {name:?}, raise the cluster and each group to its \
+         level, and wait until health no longer shows `migrating`"
     )
 }
 

@@ -300,10 +300,12 @@ fn raise_hint(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String
     let all = members.all(|id| reports.iter().any(|report| report.replica == *id));
     let known = reports.iter().map(|report| report.known.machine).min().filter(|_| all)?;
     let raised = reports.iter().map(|report| report.level.machine).max()?;
+    let group = newest.group.number();
+    let option = if group == 0 { String::new() } else { format!(" --group {group}") };
     (known > raised).then(|| {
         format!(
             "every member supports level {known}, but the log is at level {raised}: \
-             run paxosctl raise --level {known} DIR"
+             run paxosctl raise --level {known}{option} DIR"
         )
     })
 }

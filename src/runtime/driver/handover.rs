@@ -350,7 +350,7 @@ impl Driver {
         self.choose_successor(if may_stay { Reason::Drained } else { Reason::Leaving }, 0, now)
     }
 
-    /// Notes a drain of a main group, or its end, and tells the peers. Rule E19.
+    /// Notes a drain of a main group, or its end, and tells the peers. Rule E20.
     pub(super) fn set_drained(&mut self, is_draining: bool, now: Time) {
         self.handover.is_draining = is_draining;
         self.update_priority();

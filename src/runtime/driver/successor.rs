@@ -1,5 +1,5 @@
 //! Chooses the voter to which a leader transfers leadership, for any reason. Does no I/O.
-//! Rules E13, E18 and E19.
+//! Rules E13, E18 and E20.
 
 use core::cmp::Reverse;
 
@@ -86,10 +86,10 @@ mod tests {
         leaders
     }
 
-    /// **E19** A drained leader transfers leadership only to a voter that is not known to be drained or
+    /// **E20** A drained leader transfers leadership only to a voter that is not known to be drained or
     /// unfit, and otherwise stays.
     #[test]
-    fn e19_one_transfer_reaches_the_best_leader_for_every_set_of_drained_and_far_voters() {
+    fn e20_one_transfer_reaches_the_best_leader_for_every_set_of_drained_and_far_voters() {
         for voters in [3, 5] {
             let all = (1_u32 << voters) - 1;
             for (drained, far) in (0..=all).flat_map(|one| (0..=all).map(move |other| (one, other)))

@@ -80,7 +80,8 @@ pub(super) type Remedies = &'static [(Remedy, u64)];
 
 /// Returns whether a warning may outlast the faults. A log's clock never goes back, the operator has
 /// no further zones, `image_failed` stays for 15 minutes and a measured delay for half of one,
-/// `command_panicked` stays until a restart, and backups have a check of their own.
+/// `command_panicked` stays until a restart and `release_skipped` until a raise, and backups have a
+/// check of their own.
 pub(super) fn may_last(name: &str) -> bool {
     matches!(
         name,
@@ -88,6 +89,7 @@ pub(super) fn may_last(name: &str) -> bool {
             | "command_panicked"
             | "groups_zone_dependent"
             | "image_failed"
+            | "release_skipped"
             | "slow_disk"
             | "slow_lookups"
             | "slow_network"
@@ -133,6 +135,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "overloaded"
         | "migrating"
         | "migration_waiting"
+        | "release_skipped"
         | "state_pauses" => &[],
         "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],

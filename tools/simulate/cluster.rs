@@ -327,7 +327,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "long: a seed with five releases on tables"]
     fn correct_service_on_tables_runs_all_its_releases() {
         let only = vec![Action::NextRelease, Action::RestoreAsTaken];
         let arguments = ClusterArguments { on_disk: true, only, ..ClusterArguments::default() };

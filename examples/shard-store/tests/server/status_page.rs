@@ -13,9 +13,6 @@ use tokio::time::{sleep, timeout};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const KEY: &[u8] = b"<script>document.title=1</script><img src=x>&lt;\xff\0";
-/// The key as a text node of a serialized DOM. Elements would keep their angle brackets.
-const KEY_AS_TEXT: &str =
-    r"&lt;script&gt;document.title=1&lt;/script&gt;&lt;img src=x&gt;&amp;lt;\xff\x00";
 
 /// Returns the DOM that Chromium builds from `url`.
 async fn load(url: &str) -> String {
@@ -45,7 +42,7 @@ async fn split_at_key(hosted: &Hosted) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "external: needs Chromium"]
-async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
+async fn a_browser_shows_hosts_and_shards_and_no_key() {
     let dir = TempDir::new().expect("a temporary directory");
     let address = testkit::free_address().to_string();
     let secret: Secret = "the secret of the status page's test".parse().expect("a secret");
@@ -64,11 +61,11 @@ async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
         r#"<meta http-equiv="refresh""#,
         &format!("<td>{address}</td><td>yes</td>"),
         "Serving shards: 2 of 2.",
-        &format!(r#"<code>db 1 key "{KEY_AS_TEXT}"</code>"#),
+        "<code>db 1 key (withheld)</code>",
     ] {
         assert!(dom.contains(expected), "{expected} is not in {dom}");
     }
-    assert!(!dom.contains("<script") && !dom.contains("<img"), "{dom}");
+    assert!(!dom.contains("document.title") && !dom.contains("img src"), "{dom}");
     let paused = load(&format!("{url}paused")).await;
     assert!(paused.contains("Resume updates") && !paused.contains("http-equiv"), "{paused}");
     hosted.service().shutdown().await.expect("a clean shutdown");

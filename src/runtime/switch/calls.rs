@@ -19,6 +19,7 @@ use crate::runtime::switch::Switch;
 use crate::runtime::switch::duplicates::SeenRequests;
 use crate::runtime::switch::state::State;
 use crate::runtime::wire::call_frame::{CallFrame, CallKind, HEADER_BYTES};
+use crate::runtime::wire::liveness::Liveness;
 
 /// The size limit of a request, and of a reply, in a call between hosts.
 pub const CALL_BYTES_MAX: usize = 2 << 20;
@@ -192,6 +193,13 @@ impl Switch {
     /// Returns whether a call to this host would be sent.
     pub(crate) fn is_reachable(&self, host: ReplicaId) -> bool {
         self.lock().reachable(host).is_some()
+    }
+
+    /// Returns whether this host has just made a link, and has had no time to answer a heartbeat.
+    pub(crate) fn is_connecting(&self, host: ReplicaId) -> bool {
+        let state = self.lock();
+        let linked = state.peers.get(&host).filter(|peer| peer.link.is_some());
+        linked.is_some_and(|peer| peer.liveness.as_ref().is_none_or(Liveness::awaits_first_echo))
     }
 }
 

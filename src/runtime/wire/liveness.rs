@@ -124,6 +124,11 @@ impl Liveness {
         self.sequence < MEASURING_HEARTBEATS && now.since(self.received.2) < self.timeout / 2
     }
 
+    /// Returns whether the link is too new to have had an echo.
+    pub(crate) fn awaits_first_echo(&self) -> bool {
+        self.confirmed.is_none() && self.sequence < MEASURING_HEARTBEATS
+    }
+
     /// Measures the round trip, and stretches the timeout for it unless that is fixed. Call it once
     /// per heartbeat `interval`.
     pub(crate) fn measure(&mut self, interval: Duration, is_timeout_fixed: bool, now: Time) {

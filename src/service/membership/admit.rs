@@ -85,10 +85,11 @@ pub(crate) async fn admit(
     }
 }
 
-/// After a restart, a member's host answers heartbeats before its replica counts as connected.
+/// After a restart, a member's host makes a link and answers heartbeats before its replica counts as connected.
 fn is_running(state: &State, member: ReplicaId) -> bool {
     let switch = state.groups.get().map(|groups| &groups.host.resources().switch);
-    state.up_members().contains(&member) || switch.is_some_and(|switch| switch.is_reachable(member))
+    state.up_members().contains(&member)
+        || switch.is_some_and(|switch| switch.is_reachable(member) || switch.is_connecting(member))
 }
 
 /// Returns the member with this address: an observer if there is one, else a voter.

@@ -156,8 +156,6 @@ fn node_with_a_running_members_address_does_not_displace_it() {
         let moved =
             open(site.settings(2).listen(&site.addresses[4]), Words::default()).await.unwrap();
         assert_eq!(count(&moved, "first").await, 1);
-        // A member counts as running once heartbeats flow both ways.
-        sleep(Duration::from_secs(1)).await;
         mistaken.shutdown().await.unwrap();
         let usurper =
             open(site.settings(3).listen(&site.addresses[2]), Words::default()).await.unwrap();

@@ -6,7 +6,6 @@
 mod adapter_scenario;
 
 use std::error::Error;
-use std::fs::File;
 use std::path::Path;
 
 use paxos::Settings;
@@ -56,12 +55,7 @@ impl OrderedStore for Redb {
 }
 
 fn open(dir: &Path, format: &Format) -> Result<OrderedStorage, StorageError> {
-    OrderedStorage::open(format, || {
-        let database = Database::create(dir.join("log.redb"))?;
-        // A new file is durable only after an fsync of its directory.
-        File::open(dir)?.sync_all()?;
-        Ok(Redb(database))
-    })
+    OrderedStorage::open(format, || Ok(Redb(Database::create(dir.join("log.redb"))?)))
 }
 
 /// A real directory, in which the suite can restart the storage, but not cut the power.

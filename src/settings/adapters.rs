@@ -114,7 +114,15 @@ impl Settings {
         mut self,
         open: impl Fn(&Path, &Format) -> Result<S, StorageError> + Send + Sync + 'static,
     ) -> Self {
-        let open: Box<OpenStorage> = Box::new(move |dir, format| Ok(Box::new(open(dir, format)?)));
+        let open: Box<OpenStorage> = Box::new(move |dir, format| {
+            let storage = open(dir, format)?;
+            // The names of the files that `open` has created must survive a power loss.
+            paxos_env::fs::sync_dir(dir).map_err(|source| StorageError::Io {
+                what: format!("cannot sync {}", dir.display()),
+                source,
+            })?;
+            Ok(Box::new(storage))
+        });
         self.adapters.storage = Some(Arc::new(AssertUnwindSafe(open)));
         self
     }

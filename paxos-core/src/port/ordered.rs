@@ -26,7 +26,7 @@ pub trait OrderedStore: Send {
     fn scan(&mut self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Entry>, StoreError>;
 
     /// Returns whether there is space for new commands, as [`Storage::room`](super::Storage::room) does. Called after each
-    /// write to the log. With the default, a full disk stops the node.
+    /// write to the log, and before each megabyte of a snapshot, which a full store gives up. With the default, a full disk stops the node.
     fn room(&mut self) -> DiskSpace {
         DiskSpace::Ample
     }

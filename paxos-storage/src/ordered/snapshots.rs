@@ -3,15 +3,16 @@
 //! # Invariants
 //!
 //! - An image is written and read in parts, between which the log can use the store.
-//! - An error affects only its image.
+//! - An error affects only its image. A full store takes no large one.
 //! - Writers and readers do not keep the store open.
 
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use paxos_core::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use paxos_core::ids::{GroupId, Slot};
-use paxos_core::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
+use paxos_core::port::{DiskSpace, SnapshotReader, SnapshotStore, SnapshotWriter, StorageError};
 use paxos_core::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 
 use super::images::{CHUNK_BYTES, Image, State};
@@ -204,6 +205,18 @@ impl Writer {
     }
 }
 
+/// Leaves the store's last space to the log. The end of an image is not checked, so that a small
+/// state can still be saved, and its log trimmed.
+fn check_room(log: &mut Log) -> Result<(), StorageError> {
+    match log.records.room() {
+        DiskSpace::Ample => Ok(()),
+        DiskSpace::Full => Err(StorageError::Io {
+            what: "the key-value store has no room for a snapshot".to_owned(),
+            source: io::ErrorKind::StorageFull.into(),
+        }),
+    }
+}
+
 fn differs(meta: &SnapshotMeta) -> StorageError {
     let SnapshotMeta { slot, bytes, digest, .. } = meta;
     let what = format!(
@@ -232,6 +245,7 @@ impl SnapshotWriter for Writer {
 
             if self.buffer.len() == BATCH_BYTES {
                 self.with_image(|log, _| {
+                    check_room(log)?;
                     self.stage_buffer(log);
                     log.commit()
                 })?;

@@ -13,6 +13,8 @@ use paxos_core::sim::suite::storage::Testbed;
 use paxos_storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
 
 use crate::suite::{RULES, check_rules};
+use crate::support::images::{fill, image, make, meta};
+use crate::support::{GROUP, format};
 
 /// The size of an image's chunks, and the first byte of their keys.
 const CHUNK_BYTES: usize = 250_000;
@@ -28,6 +30,15 @@ struct Device {
     /// The number of batches until the power fails.
     power: Option<u64>,
     is_full: bool,
+    /// If set, it is full when its values take this many bytes.
+    bytes_max: Option<usize>,
+    peak_bytes: usize,
+}
+
+impl Device {
+    fn bytes(&self) -> usize {
+        self.entries.values().map(Vec::len).sum()
+    }
 }
 
 #[derive(Clone, Default)]
@@ -58,6 +69,9 @@ impl OrderedStore for Map {
                 None => device.entries.remove(key),
             };
         }
+        if device.bytes_max.is_some() {
+            device.peak_bytes = device.peak_bytes.max(device.bytes());
+        }
         failure.map_or(Ok(()), |_| Err("injected failure".into()))
     }
 
@@ -68,7 +82,9 @@ impl OrderedStore for Map {
     }
 
     fn room(&mut self) -> DiskSpace {
-        if self.device().is_full { DiskSpace::Full } else { DiskSpace::Ample }
+        let device = self.device();
+        let is_at_limit = device.bytes_max.is_some_and(|max| device.bytes() >= max);
+        if device.is_full || is_at_limit { DiskSpace::Full } else { DiskSpace::Ample }
     }
 }
 
@@ -117,4 +133,26 @@ impl Testbed for Map {
 fn ordered_storage_passes_the_conformance_suite() {
     let passed = check_rules(Map::default);
     assert_eq!(passed.kept, RULES, "{passed}");
+}
+
+#[test]
+fn snapshot_that_fills_the_store_is_given_up_within_a_megabyte_and_a_small_one_still_fits() {
+    let map = Map::default();
+    let mut storage = map.storage(&format());
+    storage.recover(1).unwrap();
+    let mut store = storage.snapshots().unwrap();
+    let large = image(1, 14 * CHUNK_BYTES);
+    map.device().bytes_max = Some(CHUNK_BYTES);
+
+    for writer in [store.create(GROUP), store.receive(&meta(5, &large))] {
+        let error = fill(writer.unwrap(), &meta(5, &large), &large).unwrap_err();
+        assert!(error.to_string().contains("no room for a snapshot"), "{error}");
+        assert!(map.device().bytes() < CHUNK_BYTES, "the image was kept");
+    }
+    assert!(map.device().peak_bytes < 5 * CHUNK_BYTES);
+
+    map.device().bytes_max = Some(0);
+    make(&mut store, 6, &large[..CHUNK_BYTES]).unwrap();
+    map.device().bytes_max = None;
+    make(&mut store, 7, &large).unwrap();
 }

@@ -46,6 +46,8 @@ pub(crate) enum StateType {
     Tables,
     /// That table with two indexes, which each write changes
     Indexed,
+    /// That table as a queue: each write removes the first row, and adds a last one
+    Queue,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,13 +69,16 @@ impl AppPlan {
         match self.state {
             StateType::Hash => Some(Records::new(self.forks)),
             StateType::Rpds => Some(Records::persistent()),
-            StateType::Tables | StateType::Indexed => None,
+            StateType::Tables | StateType::Indexed | StateType::Queue => None,
         }
     }
 
     /// Returns the command at `position` in call `number`.
     fn command(&self, mix: &Mix, number: u64, position: usize) -> Command {
         match self.commands {
+            CommandType::Record if self.state == StateType::Queue => {
+                Command::Enqueue(Record::new(number, mix.payload.len()))
+            }
             CommandType::Record => Command::Put {
                 key: self.keys.key(number, position, self.entries),
                 record: Record::new(number, mix.payload.len()),
@@ -150,7 +155,7 @@ pub(crate) async fn connect(
         let nodes = Nodes::<Tables<IndexedRecords>>::fill(app, settings, None, Vec::new());
         return Ok(Box::new(nodes.await?));
     }
-    if app.state == StateType::Tables {
+    if matches!(app.state, StateType::Tables | StateType::Queue) {
         let nodes = Nodes::<Tables<StoredRecords>>::fill(app, settings, None, Vec::new());
         return Ok(Box::new(nodes.await?));
     }

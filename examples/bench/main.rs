@@ -279,6 +279,7 @@ fn setting(options: &Options) -> String {
             StateType::Rpds => "a forking rpds",
             StateType::Tables => "an on-disk",
             StateType::Indexed => "an indexed on-disk",
+            StateType::Queue => "a queueing on-disk",
         };
         words.push(format!("{kind} app of {} records, {:?} commands", app.entries, app.commands));
         if app.keys != Keys::Sequential {

@@ -418,8 +418,13 @@ impl Cli {
         if self.storage == Some(Storage::Memory) || !self.transport.iter().all(has_tls) {
             return Err("--app needs --storage wal, and --transport quic or tcp");
         }
-        if self.fork && matches!(self.state, StateType::Tables | StateType::Indexed) {
+        if self.fork && !matches!(self.state, StateType::Hash | StateType::Rpds) {
             return Err("--fork applies only to a state in memory");
+        }
+        if self.state == StateType::Queue
+            && (commands != CommandType::Record || self.keys != Keys::Sequential || self.reads > 0)
+        {
+            return Err("--state queue needs --app record, without --keys and --reads");
         }
         if self.keys != Keys::Sequential && commands != CommandType::Record && self.reads == 0 {
             return Err("these commands have no keys: --keys needs --app record, or --reads");
@@ -591,6 +596,7 @@ mod tests {
             ("--app vec --connect --transport tcp", "cannot be used with '--transport"),
             ("--app vec --state tables --fork", "only to a state in memory"),
             ("--app vec --state indexed --fork", "only to a state in memory"),
+            ("--app record --state queue --reads 50", "without --keys and --reads"),
             ("--keys zipf", "--app <TYPE>"),
             ("--app vec --keys zipf", "--keys needs --app record"),
             ("--app record --serve --keys zipf", "cannot be used with '--keys"),

@@ -14,7 +14,7 @@ use crate::keys::hash;
 
 /// The number of parts of the map. After a fork, a write copies only its part.
 const PARTS: usize = 4096;
-const RECORDS: Table<u64, Record> = Table::new("records");
+pub(crate) const RECORDS: Table<u64, Record> = Table::new("records");
 /// New keys are in order, as in an index of timestamps.
 pub(crate) const BY_VERSION: Index<u64, u64, Record> =
     Index::new("by_version", RECORDS, |record| record.version);
@@ -50,6 +50,8 @@ pub(crate) enum Command {
     Bytes(Bytes),
     /// Likewise.
     Vec(Vec<u8>),
+    /// Removes the first row of a table, and adds one after the last.
+    Enqueue(Record),
 }
 
 impl Command {
@@ -57,7 +59,7 @@ impl Command {
         match self {
             Self::Put { key, record } => put(key, record),
             Self::Fill { keys, record } => keys.for_each(|key| put(key, record.clone())),
-            Self::Bytes(_) | Self::Vec(_) => {}
+            Self::Bytes(_) | Self::Vec(_) | Self::Enqueue(_) => {}
         }
     }
 }
@@ -118,7 +120,15 @@ impl TableApp for StoredRecords {
     const TABLES: &[&dyn AnyTable] = &[&RECORDS];
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
-        command.store(|key, record| tx.insert(RECORDS, &key, &record));
+        let Command::Enqueue(record) = command else {
+            command.store(|key, record| tx.insert(RECORDS, &key, &record));
+            return Ok(());
+        };
+
+        // The keys have no gaps.
+        let (first, _) = tx.range(RECORDS, ..).next().ok_or(())?;
+        tx.insert(RECORDS, &(first + tx.len(RECORDS)), &record);
+        tx.remove(RECORDS, &first);
         Ok(())
     }
 }

@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use paxos::bench::{Answer, Bench, Caller, Load, LoadError};
-use paxos::tables::View;
+use paxos::tables::{TableApp as _, Transaction, View};
 use paxos::{Settings, TestCluster};
 use tokio::sync::Semaphore;
 
 use crate::keys::hash;
-use crate::records::{BY_HASH, BY_VERSION, Command, IndexedRecords, Record, Records};
+use crate::records::{
+    BY_HASH, BY_VERSION, Command, IndexedRecords, RECORDS, Record, Records, StoredRecords,
+};
 use crate::report::Report;
 
 async fn run(line: &str) -> Report {
@@ -156,6 +158,18 @@ async fn update_moves_its_row_in_both_indexes() {
 
     node.execute(Command::Put { key: 0, record: Record::new(0, 1) }).await.unwrap().unwrap();
     assert_eq!(node.read(rows_of_version_zero).await.unwrap(), [1, 1]);
+}
+
+#[test]
+fn queue_keeps_its_length_and_moves_on_by_one_key() {
+    let cx = paxos::Context::new(paxos::types::cluster::Slot::FIRST, std::time::UNIX_EPOCH);
+    let mut tx = Transaction::new::<StoredRecords>();
+    let fill = Command::Fill { keys: 0..3, record: Record::new(0, 1) };
+    let writes = (1..=4).map(|version| Command::Enqueue(Record::new(version, 1)));
+    for command in [fill].into_iter().chain(writes) {
+        StoredRecords::apply(&mut tx, &cx, command).unwrap();
+    }
+    assert!(tx.range(RECORDS, ..).map(|(key, _)| key).eq(4..7));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,7 +20,7 @@ use crate::operations::backup::{BackupError, file};
 use crate::runtime::snapshot::image::HeadReader;
 use crate::service::{has_commands, not_found, open_log, slots_after};
 #[cfg(feature = "tables")]
-use crate::tables::json::RowWriter;
+use crate::tables::copies::json::RowWriter;
 #[doc(hidden)]
 pub use crate::types::codec::cbor::json::render;
 

@@ -17,26 +17,28 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::{LogClock, Slot};
 
-use super::audit::Audited;
-use super::checks::forget_release;
-use super::database::file_bytes;
-use super::image::export;
-use super::migration_access::MigrationAccess;
-use super::pacing::Pacing;
-use super::reads::{ReadBatch, Readers};
-use super::restore::restore;
-use super::schema::Schema;
-use super::scrub::Scrubber;
-use super::store::Store;
-use super::transaction::Transaction;
-use super::view::View;
-use super::{TableApp, founding, inspect};
 use crate::app::inspect::cpu_time;
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::audit::StateAccess;
 use crate::base::blocking::spawn_blocking;
 use crate::base::migration_step::{Build, MigrationStep};
 use crate::service::StateDir;
+use crate::tables::TableApp;
+use crate::tables::api::schema::Schema;
+use crate::tables::api::transaction::Transaction;
+use crate::tables::api::view::View;
+use crate::tables::copies::image::export;
+use crate::tables::copies::inspect;
+use crate::tables::copies::restore::restore;
+use crate::tables::migration_access::MigrationAccess;
+use crate::tables::migrations::founding;
+use crate::tables::migrations::pacing::Pacing;
+use crate::tables::replica::audit::Audited;
+use crate::tables::replica::reads::{ReadBatch, Readers};
+use crate::tables::replica::record::forget_release;
+use crate::tables::replica::scrub::Scrubber;
+use crate::tables::replica::store::Store;
+use crate::tables::storage::database::file_bytes;
 use crate::types::codec::program::program;
 use crate::types::codec::{CodecError, cbor};
 use crate::types::error::{Rejection, catching};
@@ -76,7 +78,7 @@ impl<A> fmt::Debug for Tables<A> {
 
 impl<A: TableApp> Tables<A> {
     /// Opens or creates the tables in `dir`, for the low-level API. Blocks on the disk, as does
-    /// dropping them. To read a stopped node's tables, use [`super::StoppedTables`].
+    /// dropping them. To read a stopped node's tables, use [`crate::tables::StoppedTables`].
     ///
     /// # Errors
     ///
@@ -221,7 +223,11 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
-        Some(Arc::new(MigrationAccess::new(&self.store, self.pacing.as_ref()?.build)))
+        let build = self.pacing.as_ref().map(|pacing| pacing.build);
+        // A trial also lists the duplicates in these.
+        let mut later = self.store.schema.becoming_unique(0);
+        let build = build.or_else(|| later.next().map(|_| Build::NONE))?;
+        Some(Arc::new(MigrationAccess::new(&self.store, build)))
     }
 
     fn founding(&self) -> Option<Founding> {
@@ -305,9 +311,7 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
-        let store = Arc::clone(&self.store);
-        let sync = move || store.sync(slot).inspect_err(|error| store.dir.report(error));
-        Some(async { spawn_blocking(sync).await? }.boxed())
+        Some(Arc::clone(&self.store).sync(slot).boxed())
     }
 
     fn state_bytes(&self) -> u64 {

@@ -6,13 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use paxos_core::ids::Slot;
 
-use super::history::History;
-use super::progress::Phase;
-use super::results;
-use super::store::Store;
-use super::trial::Trial;
 use crate::base::blocking::spawn_blocking;
 use crate::base::migration_step::{Build, Results};
+use crate::tables::api::migration::DeclaredMigration;
+use crate::tables::api::progress::Phase;
+use crate::tables::copies::trial::Trial;
+use crate::tables::indexes::outlook;
+use crate::tables::migrations::history::History;
+use crate::tables::migrations::results;
+use crate::tables::replica::store::Store;
 use crate::types::error::panic_message;
 use crate::types::machine::migrations::{Migrations, OnProgress, TrialReport};
 
@@ -46,22 +48,35 @@ impl MigrationAccess {
 
     fn run_trial(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {
         let store = self.store()?;
-        let mut report = TrialReport { migrations: pending(&store), ..TrialReport::default() };
+        let pending = pending(&store);
+        let migrations =
+            pending.iter().map(|declared| declared.migration.name().to_owned()).collect();
+        let mut report = TrialReport { migrations, ..TrialReport::default() };
         if store.level() < store.schema.level {
             report.refusal = self.check_raise().err().map(|why| why.to_string());
         }
-        if !report.migrations.is_empty() {
+
+        report.warnings = pending
+            .iter()
+            .filter_map(|declared| outlook::left_behind(&store.schema, declared))
+            .collect();
+        if pending.is_empty() {
+            report.warnings.extend(outlook::duplicates(
+                &store.schema,
+                &store.state(),
+                store.level(),
+            )?);
+        } else {
             Trial::copy(&store, on_progress)?.run(self.build, &mut report, on_progress)?;
         }
         Ok(report)
     }
 }
 
-fn pending(store: &Store) -> Vec<String> {
+fn pending(store: &Store) -> Vec<DeclaredMigration> {
     let view = store.view();
-    let all = store.schema.migrations.iter().map(|declared| declared.migration);
-    let pending = all.filter(|migration| view.progress(*migration).phase != Phase::Ended);
-    pending.map(|migration| migration.name().to_owned()).collect()
+    let all = store.schema.migrations.iter().copied();
+    all.filter(|declared| view.progress(declared.migration).phase != Phase::Ended).collect()
 }
 
 impl Migrations for MigrationAccess {

@@ -5,14 +5,14 @@ use std::io;
 use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
 
-use super::machine::BELONGS_TO_APP;
-use super::schema::unsupported;
-use super::{TableApp, Tables, View};
 use crate::app::{QueryHandler, Reply};
 use crate::base::audit::AuditDir;
 use crate::runtime::worker::recorder::Recorder;
 use crate::service::{AppNode, AppType, GroupType, Kinds, Opener, Sealed, ServiceError, StateDir};
 use crate::settings::Settings;
+use crate::tables::api::schema::unsupported;
+use crate::tables::machine::BELONGS_TO_APP;
+use crate::tables::{TableApp, Tables, View};
 
 impl<A: TableApp> Sealed for Tables<A> {}
 

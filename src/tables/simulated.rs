@@ -3,16 +3,16 @@
 use std::io;
 use std::sync::Arc;
 
-use super::TableApp;
-use super::audit::Digests;
-use super::checks::check_rows;
-use super::database::End;
-use super::history::History;
-use super::rows::{Fingerprints, Layer, Summary, after};
-use super::schema::Schema;
-use super::transaction::Transaction;
-use super::view::View;
 use crate::app::{Context, due_clock};
+use crate::tables::TableApp;
+use crate::tables::api::schema::Schema;
+use crate::tables::api::transaction::Transaction;
+use crate::tables::api::view::View;
+use crate::tables::migrations::history::History;
+use crate::tables::replica::audit::Digests;
+use crate::tables::replica::checks::check_rows;
+use crate::tables::storage::database::End;
+use crate::tables::storage::rows::{Fingerprints, Layer, Summary, after};
 
 const STEP_ROWS: u16 = 2;
 

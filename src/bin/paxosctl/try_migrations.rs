@@ -25,6 +25,10 @@ pub(crate) fn run(target: OneNode) -> Result<(), Failure> {
         print_line(format_args!("all rows pass: {}", report.migrations.join(", ")));
     }
 
+    for warning in report.warnings.iter().filter(|_| !json) {
+        print_line(format_args!("warning: {warning}"));
+    }
+
     if objections.is_empty() { Ok(()) } else { Err(Failure::Failed(objections.join("; "))) }
 }
 

@@ -92,9 +92,9 @@ pub enum Rejection {
     /// The node is stopped or stopping.
     #[error("the node is stopped")]
     Stopped,
-    /// The request, or a row that it would write to tables, could not be encoded or decoded. Holds
-    /// the codec's message.
-    #[error("the codec refused the request: {0}")]
+    /// The request, or a row that it would write to tables, could not be encoded or decoded, or the row
+    /// would repeat a key of a unique index. Holds the reason.
+    #[error("{}: {}", describe_refusal(.0), .0)]
     Codec(String),
     /// The code of a `TableApp` has panicked in this command on a majority of the voters, which have
     /// undone it. Holds the place and the message.
@@ -692,4 +692,11 @@ fn levels(members: &[(ReplicaId, Option<Level>)]) -> String {
         };
         text
     })
+}
+
+/// Tells a duplicate from the other reasons of [`Rejection::Codec`], which released programs match for both.
+fn describe_refusal(reason: &str) -> &'static str {
+    let is_duplicate =
+        reason.starts_with("in the table ") && reason.contains(": another row has the key ");
+    if is_duplicate { "the command changed nothing" } else { "the codec refused the request" }
 }

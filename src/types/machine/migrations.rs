@@ -36,6 +36,9 @@ pub struct TrialReport {
     pub failures: Vec<String>,
     /// Why the migrations would refuse a raise to the release's level.
     pub refusal: Option<String>,
+    /// What would not stop the raise: duplicates in an index that becomes unique, and unique indexes that a move leaves behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Is told what a trial is doing. An error ends the trial.

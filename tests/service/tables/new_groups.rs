@@ -1,14 +1,16 @@
 //! Groups that are created at any point in the life of a migration, and builds that differ.
 
+use std::cell::Cell;
+
 use futures::future::join_all;
 use paxos::tables::{
     AnyTable, ForEachRow, Migration, Retired, Table, TableApp, Tables, Transaction,
 };
-use paxos::{AppNode, Context, GroupId, Kinds, Opener, TestCluster};
+use paxos::{AppNode, Context, GroupId, Kinds, Opener, StateDir, TestCluster};
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::sleep;
 
-use super::cluster::cause;
+use super::cluster::{assert_mentions, cause};
 use super::hotel::AUDIT_TIME;
 use crate::support::simulation::simulate;
 
@@ -19,6 +21,10 @@ const DOUBLE: &dyn Migration =
 const TRIPLE: &dyn Migration =
     &ForEachRow::new("double", 10, COUNTS, |tx, key, count| tx.insert(COUNTS, &key, &(count * 3)));
 
+const INCREMENT: &dyn Migration = &ForEachRow::new("increment", 10, COUNTS, |tx, key, count| {
+    tx.insert(COUNTS, &key, &(count + 1))
+});
+
 const FIRST: u8 = 0;
 const DOUBLING: u8 = 1;
 /// Another build of the same source.
@@ -26,6 +32,13 @@ const REBUILT: u8 = 2;
 /// A build with another function under the same name.
 const TRIPLING: u8 = 3;
 const RETIRING: u8 = 4;
+
+thread_local! {
+    /// Makes `RETIRING` leave out its entry.
+    static IS_UNLISTED: Cell<bool> = const { Cell::new(false) };
+    /// Puts `INCREMENT` before the migration of the other releases.
+    static HAS_TWO: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Each release counts as a build.
 struct Counts<const RELEASE: u8>;
@@ -48,12 +61,14 @@ impl<const RELEASE: u8> TableApp for Counts<RELEASE> {
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
-        match RELEASE {
-            FIRST => Vec::new(),
-            TRIPLING => vec![TRIPLE],
-            RETIRING => vec![const { &Retired::new("double", 10) }],
-            _ => vec![DOUBLE],
-        }
+        let own = match RELEASE {
+            FIRST => return Vec::new(),
+            RETIRING if IS_UNLISTED.get() => return Vec::new(),
+            RETIRING => const { &Retired::new("double", 10) },
+            TRIPLING => TRIPLE,
+            _ => DOUBLE,
+        };
+        HAS_TWO.get().then_some(INCREMENT).into_iter().chain([own]).collect()
     }
 }
 
@@ -134,6 +149,33 @@ fn group_that_is_created_while_a_migration_retires_runs_under_both_releases() {
     });
 }
 
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn group_that_never_knew_a_migration_is_rolled_back_to_the_release_that_has_it() {
+    simulate(async {
+        IS_UNLISTED.set(true);
+        let (cluster, old) = found::<DOUBLING>().await;
+        let mut new = Vec::<Host<RETIRING>>::new();
+        for (index, node) in old.iter().enumerate() {
+            new.push(replace(&cluster, index, node).await);
+        }
+        create_with_a_row(&new[0]).await;
+
+        let rolled_back: Host<DOUBLING> = replace(&cluster, 0, &new[0]).await;
+        assert_needs_no_migration(&rolled_back).await;
+    });
+}
+
+#[test]
+fn main_group_that_has_stored_no_command_cannot_skip_a_migration() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::unmanaged(dir.path());
+    Tables::<Counts<FIRST>>::open(&dir).unwrap();
+
+    assert_mentions(&Tables::<Counts<RETIRING>>::open(&dir).unwrap_err(), "has retired");
+    Tables::<Counts<DOUBLING>>::open(&dir).unwrap();
+}
+
 /// Raises two nodes of one build and a third of `OTHER`, which have one row.
 async fn raise_beside<const OTHER: u8>() -> (TestCluster, [Host<DOUBLING>; 2], Host<OTHER>) {
     let (cluster, old) = found::<FIRST>().await;
@@ -174,5 +216,19 @@ fn migration_changes_no_row_while_two_builds_give_other_results() {
         let corrected: Host<REBUILT> = replace(&cluster, 2, &other).await;
         eventually("the new row", async || count(&corrected).await.filter(|count| *count == 14))
             .await;
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn agreement_on_one_migration_lets_no_step_of_the_next_pass() {
+    simulate(async {
+        HAS_TWO.set(true);
+        let (_cluster, nodes, other) = raise_beside::<TRIPLING>().await;
+        eventually("the first one", async || count(&other).await.filter(|count| *count != 7)).await;
+
+        sleep(AUDIT_TIME).await;
+        assert_eq!([count(&nodes[0]).await, count(&other).await], [Some(8); 2]);
+        assert!(!other.prometheus().contains("divergence_alarm"));
     });
 }

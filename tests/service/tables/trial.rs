@@ -32,6 +32,8 @@ const CHECK: &dyn Migration = &ForEachRow::new("check", LEVEL, NEW, |_, name, _|
 
 thread_local! {
     static IS_UPGRADED: Cell<bool> = const { Cell::new(false) };
+    static EXTRA_LEVELS: Cell<u32> = const { Cell::new(0) };
+    static INDEX: Cell<&'static dyn AnyIndex> = const { Cell::new(UNIQUE) };
 }
 
 struct Rooms;
@@ -43,7 +45,6 @@ impl TableApp for Rooms {
     type Reply = ();
     type Error = ();
     const TABLES: &[&dyn AnyTable] = &[&OLD, &NEW];
-    const INDEXES: &[&dyn AnyIndex] = &[UNIQUE];
     /// So small that the rows of a trial go to its file.
     const CACHE_BYTES: usize = 256 << 10;
 
@@ -56,7 +57,11 @@ impl TableApp for Rooms {
     }
 
     fn level() -> u32 {
-        if IS_UPGRADED.get() { LEVEL } else { 0 }
+        if IS_UPGRADED.get() { LEVEL + EXTRA_LEVELS.get() } else { 0 }
+    }
+
+    fn indexes() -> Vec<&'static dyn AnyIndex> {
+        vec![INDEX.get()]
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
@@ -102,6 +107,7 @@ fn trial_lists_the_failing_rows_of_chained_migrations_and_changes_nothing() {
         let before = node.read(describe).await.unwrap();
         let report = trial(&node).await;
         assert_eq!(report.migrations, ["lowercase", "check"]);
+        assert_eq!(report.warnings, [""; 0]);
         assert_eq!((report.failed, report.failures.len()), (3, 3), "{report:?}");
         for (index, why) in ["two rows", "by_number", "not ASCII"].into_iter().enumerate() {
             assert_mentions(&report.failures[index], bad[index].0);
@@ -134,5 +140,35 @@ fn trial_of_a_blocked_migration_counts_more_rows_than_it_lists() {
 
         let report = trial(&node).await;
         assert_eq!((report.failed, report.failures.len(), report.refusal), (119, 100, None));
+    });
+}
+
+#[test]
+fn trial_warns_of_a_unique_index_that_a_move_leaves_behind() {
+    const ON_OLD: Index<u32, String, u32> = Index::new("old_numbers", OLD, u32::clone).unique();
+    simulate(async {
+        INDEX.set(&ON_OLD);
+        let cluster = TestCluster::new(1).unwrap();
+        let report = trial(&upgraded(&cluster, |id| id).await).await;
+        assert_eq!((report.failed, report.warnings.len()), (0, 1), "{report:?}");
+        assert_mentions(&report.warnings[0], "old_numbers");
+    });
+}
+
+#[test]
+fn trial_lists_the_duplicates_that_a_move_brings_into_an_index_which_becomes_unique_later() {
+    const LATER: Index<u32, String, u32> = BY_NUMBER.unique_from(LEVEL + 1);
+    simulate(async {
+        INDEX.set(&BY_NUMBER);
+        let cluster = TestCluster::new(1).unwrap();
+        drop(upgraded(&cluster, |id| id.min(118)).await);
+
+        INDEX.set(&LATER);
+        EXTRA_LEVELS.set(1);
+        let node: RoomsNode = cluster.restart_tables(0).await.unwrap();
+        node.ready().await.unwrap();
+        let report = trial(&node).await;
+        assert_eq!((report.failed, report.warnings.len()), (0, 2), "{report:?}");
+        assert_mentions(&report.warnings[0], "the key 118 ");
     });
 }

@@ -13,6 +13,7 @@ use testkit::{Rng, eventually};
 
 use super::cluster::{assert_mentions, cause, cluster};
 use super::indexes::seeds;
+use super::trial::trial;
 use crate::support::simulation::simulate;
 
 type Names = Vec<String>;
@@ -27,6 +28,12 @@ const ALWAYS: Release = (0, &BY_NAME.unique());
 const ADDED: Release = (1, &BY_NAME.unique_from(1));
 const ENDED: Release = (2, &BY_NAME.unique_from(1).until(2));
 const DROPPED: Release = (2, &BY_NAME);
+const LOWERCASE: Release = (0, &Index::many("by_name", USERS, lowercase).unique());
+
+#[expect(clippy::ptr_arg, clippy::trivially_copy_pass_by_ref, reason = "an index gets references")]
+fn lowercase(_: &u64, names: &Names) -> Names {
+    names.iter().map(|name| name.to_lowercase()).collect()
+}
 
 thread_local! {
     static RELEASE: Cell<Release> = const { Cell::new(PLAIN) };
@@ -39,9 +46,10 @@ enum Command {
     Remove(u64, u64),
 }
 
-struct Users;
+/// Each number gives another build.
+struct Users<const BUILD: u8 = 0>;
 
-impl TableApp for Users {
+impl<const BUILD: u8> TableApp for Users<BUILD> {
     type Command = Command;
     /// It is no error, so that only `try_insert` itself can leave the rows unchanged.
     type Reply = Option<Duplicate>;
@@ -67,8 +75,73 @@ impl TableApp for Users {
 }
 
 fn open(dir: impl AsRef<Path>, release: Release) -> io::Result<Tables<Users>> {
+    open_build(dir, release)
+}
+
+fn open_build<const BUILD: u8>(
+    dir: impl AsRef<Path>,
+    release: Release,
+) -> io::Result<Tables<Users<BUILD>>> {
     RELEASE.set(release);
     Tables::open(&StateDir::unmanaged(dir.as_ref()))
+}
+
+/// Returns the error that a caller would see.
+async fn register<const BUILD: u8>(
+    tables: &mut Tables<Users<BUILD>>,
+    id: u64,
+    name: &str,
+) -> Result<(), String> {
+    let commands = vec![Command::Insert(id, vec![name.to_owned()])];
+    let slot = tables.applied().next();
+    let mut replies = tables.apply(Batch { slot, clock: LogClock::default(), commands }).await;
+    replies.remove(0).into_result().map(drop).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn ended_index_is_dropped_only_once_the_stored_tables_have_reached_its_end() {
+    let dir = tempdir().unwrap();
+    for level in [1, 2] {
+        let mut tables = open(&dir, ENDED).unwrap();
+        tables.raised(level);
+        assert_eq!(register(&mut tables, level.into(), "ada").await, Ok(()));
+        drop(tables);
+
+        match open(&dir, DROPPED) {
+            Ok(_) => assert_eq!(level, 2),
+            Err(error) => {
+                assert_eq!(level, 1);
+                assert_mentions(&error, "0.1.7 of the library or a later one, raise the level");
+            }
+        }
+    }
+
+    // A rollback works, but the index cannot become unique again at that level.
+    open(&dir, ENDED).unwrap();
+    open(&dir, DROPPED).unwrap();
+    open(&dir, (2, ADDED.1)).unwrap_err();
+}
+
+#[tokio::test]
+async fn rollout_of_an_edited_function_cannot_go_on_but_can_go_back() {
+    let upgraded = tempdir().unwrap();
+    let other = tempdir().unwrap();
+    for dir in [&upgraded, &other] {
+        register(&mut open_build::<0>(dir, ALWAYS).unwrap(), 1, "ada").await.unwrap();
+    }
+
+    register(&mut open_build::<1>(&upgraded, LOWERCASE).unwrap(), 2, "Bob").await.unwrap();
+    register(&mut open_build::<0>(&other, ALWAYS).unwrap(), 2, "Bob").await.unwrap();
+    open_build::<1>(&upgraded, LOWERCASE).unwrap();
+    assert_mentions(&open_build::<1>(&other, LOWERCASE).unwrap_err(), "roll every node back");
+    open_build::<2>(&upgraded, ALWAYS).unwrap_err();
+
+    let mut tables = open_build::<0>(&upgraded, ALWAYS).unwrap();
+    let refusal = register(&mut tables, 3, "Bob").await.unwrap_err();
+    assert_mentions(&refusal, r#"another row has the key "Bob""#);
+    assert_eq!(register(&mut tables, 3, "bob").await, Ok(()));
+    drop(tables);
+    open_build::<1>(&upgraded, LOWERCASE).unwrap_err();
 }
 
 #[tokio::test]
@@ -160,7 +233,14 @@ fn health_lists_the_duplicates_of_a_full_table_until_the_last_is_gone() {
         assert_eq!(warning_after(name(4, "bob")).await, "");
         assert_mentions(&warning_after(name(5, "bob")).await, "bob");
 
+        let warnings = trial(node).await.warnings;
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert_mentions(&warnings[0], r#"the key "bob" in the index "by_name""#);
+
         eventually("the raise", async || node.node()?.raise_level(1).await.ok()).await;
+        assert_eq!(trial(node).await.warnings, [""; 0]);
+        let refusal = node.execute(Command::Insert(6, vec!["ada".to_owned()])).await.unwrap_err();
+        assert!(!refusal.to_string().contains("codec"), "{refusal}");
         let duplicate = nodes[1].execute(name(6, "ada")).await.unwrap().unwrap().unwrap();
         assert_eq!([duplicate.index, duplicate.key], ["by_name", "\"ada\""]);
         assert_eq!(warning_after(Command::Remove(5, 5)).await, "");

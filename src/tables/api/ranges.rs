@@ -1,0 +1,214 @@
+//! The ranges of a [`View`], and [`Rows`], which iterates over one.
+
+use core::fmt;
+use core::marker::PhantomData;
+use core::ops::{Bound, RangeBounds};
+use std::io;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::key::{self, Borrows, Key, Prefix, TextPrefix};
+use super::schema::{Declared, Table, Value, starting_with};
+use super::view::View;
+use crate::tables::storage::database::End;
+use crate::tables::storage::rows::{Bounds, PREFIX_BYTES, Row};
+use crate::tables::storage::scan::Scan;
+
+impl View {
+    /// Returns the rows with keys in `range`, in order. `..` gives all of them, and a range that
+    /// ends before its start gives none.
+    ///
+    /// # Panics
+    ///
+    /// In a test, it panics if `Ord` would give other rows or another order. See [`Key`].
+    pub fn range<K: Key, V: Value>(
+        &self,
+        table: Table<K, V>,
+        range: impl RangeBounds<K>,
+    ) -> Rows<'_, K, V> {
+        let table = self.declared(table);
+        self.rows_in(table, self.encode_range(table, &range))
+    }
+
+    /// Like [`View::range`], with [borrowed](Borrows) bounds: `"a".."n"` or `("ada", 1)..("ada", 9)`.
+    pub fn between<K: Key, V: Value, Q: Borrows<K>>(
+        &self,
+        table: Table<K, V>,
+        range: impl RangeBounds<Q>,
+    ) -> Rows<'_, K, V> {
+        let table = self.declared(table);
+        self.rows_in(table, self.encode_range(table, &range))
+    }
+
+    /// Returns the rows whose keys, which are tuples, start with the elements of `prefix`, in order.
+    pub fn prefix<K: Key, V: Value>(
+        &self,
+        table: Table<K, V>,
+        prefix: &(impl Prefix<K> + ?Sized),
+    ) -> Rows<'_, K, V> {
+        self.rows_with_prefix(self.declared(table), prefix)
+    }
+
+    /// Returns the rows whose keys are strings that start with `text`, in order. For a tuple, pass the
+    /// start of its first element, or that element and the start of the second.
+    pub fn starting_with<K: Key, V: Value>(
+        &self,
+        table: Table<K, V>,
+        text: &(impl TextPrefix<K> + ?Sized),
+    ) -> Rows<'_, K, V> {
+        self.rows_with_text(self.declared(table), text)
+    }
+
+    pub(crate) fn encode_bound(&self, keys: &Declared, key: &(impl Serialize + ?Sized)) -> Vec<u8> {
+        self.or_refuse(keys.encode_key(key)).map_or_else(|| keys.prefix.to_vec(), |(key, _)| key)
+    }
+
+    pub(crate) fn encode_range<Q: Serialize>(
+        &self,
+        keys: &Declared,
+        range: &impl RangeBounds<Q>,
+    ) -> Bounds {
+        let encode = |bound: Bound<&Q>| bound.map(|key| self.encode_bound(keys, key).into());
+        (encode(range.start_bound()), encode(range.end_bound()))
+    }
+
+    pub(crate) fn rows_in<'a, K, V>(&'a self, keys: &'a Declared, range: Bounds) -> Rows<'a, K, V> {
+        self.check_range(keys, &range);
+
+        let or = |bound, outermost| if bound == Bound::Unbounded { outermost } else { bound };
+        let (first, last) = keys.bounds();
+        self.rows(keys, (or(range.0, first), or(range.1, last)))
+    }
+
+    pub(crate) fn rows_with_prefix<'a, K, V>(
+        &'a self,
+        keys: &'a Declared,
+        prefix: &(impl Serialize + ?Sized),
+    ) -> Rows<'a, K, V> {
+        let prefix = self.encode_bound(keys, prefix);
+        self.check_prefix(keys, &prefix);
+        self.rows(keys, starting_with(prefix))
+    }
+
+    pub(crate) fn rows_with_text<'a, K, V>(
+        &'a self,
+        keys: &'a Declared,
+        text: &(impl Serialize + ?Sized),
+    ) -> Rows<'a, K, V> {
+        let mut start = self.encode_bound(keys, text);
+        start.truncate((start.len() - key::TEXT_END_BYTES).max(PREFIX_BYTES));
+        self.rows(keys, starting_with(start))
+    }
+
+    pub(crate) fn rows<'a, K, V>(&'a self, keys: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
+        Rows {
+            view: self,
+            keys,
+            indexed: None,
+            start: None,
+            scan: self.state.scan(bounds),
+            passed: [None, None],
+            types: PhantomData,
+        }
+    }
+}
+
+/// The keys and values of a range, which are read one by one. `rev` gives them in descending order.
+#[must_use = "it reads nothing until it is iterated"]
+pub struct Rows<'a, K, V> {
+    view: &'a View,
+    /// The table or the index that is scanned.
+    keys: &'a Declared,
+    /// The table of that index.
+    indexed: Option<&'a Declared>,
+    /// What precedes each `K`, if that is more than the prefix of `keys`.
+    start: Option<Bytes>,
+    scan: Scan<'a>,
+    /// The last key from each [`End`], if the order of the keys is checked.
+    passed: [Option<Bytes>; 2],
+    types: PhantomData<fn() -> (K, V)>,
+}
+
+impl<K, V> fmt::Debug for Rows<'_, K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Rows").field(&self.keys.name).finish()
+    }
+}
+
+impl<'a, K: Key, V: Value> Rows<'a, K, V> {
+    /// Leaves out the rows up to and including `key`, which need not exist. For the next page, pass
+    /// the last key of the previous one, or `None` for the first: `rows.after(last.as_ref()).take(20)`.
+    pub fn after<'k>(self, key: impl Into<Option<&'k K>>) -> Self {
+        self.beyond(End::Front, key.into())
+    }
+
+    /// Like [`Rows::after`], for pages in descending order: `rows.before(last.as_ref()).rev().take(20)`.
+    pub fn before<'k>(self, key: impl Into<Option<&'k K>>) -> Self {
+        self.beyond(End::Back, key.into())
+    }
+
+    fn beyond(mut self, end: End, key: Option<&K>) -> Self {
+        if let Some(key) = key {
+            let encoded = self.view.encode_bound(self.keys, key);
+            self.scan.skip_through(end, [self.start(), &encoded[PREFIX_BYTES..]].concat().into());
+        }
+        self
+    }
+
+    /// Reads the entries of an index as the rows of `table`.
+    pub(crate) fn of_index(self, table: &'a Declared, start: Option<Bytes>) -> Self {
+        Self { indexed: Some(table), start, ..self }
+    }
+
+    pub(crate) fn next_encoded_key(&mut self) -> Option<Bytes> {
+        self.view.or_unwind(self.scan.next_key(End::Front))
+    }
+
+    fn start(&self) -> &[u8] {
+        self.start.as_deref().unwrap_or(&self.keys.prefix)
+    }
+
+    fn read(&mut self, end: End) -> Option<(K, V)> {
+        let view = self.view;
+        let (key, mut row) = view.or_unwind(self.scan.next(end))?;
+        if self.keys.order.is_some()
+            && let Some(previous) = self.passed[end as usize].replace(key.clone())
+        {
+            view.check_successive(self.keys, &previous, &key);
+        }
+        if let Some(table) = self.indexed {
+            row = view.or_fail(row_of_entry(view, self.keys, table, &key[row.hash as usize..]));
+        }
+
+        let key = self.keys.decode_key(&key[self.start().len() - PREFIX_BYTES..]);
+        // No check at the start covers the keys of an index.
+        let key = if self.indexed.is_some() { view.or_fail(key) } else { view.or_unwind(key) };
+        let table = self.indexed.unwrap_or(self.keys);
+        Some((key, view.or_unwind(table.decode(&row, view.is_for_command))))
+    }
+}
+
+fn row_of_entry(view: &View, index: &Declared, table: &Declared, key: &[u8]) -> io::Result<Row> {
+    view.state.row(&[&table.prefix, key].concat())?.ok_or_else(|| {
+        index.error("it lists a removed row; its function must depend only on its arguments")
+    })
+}
+
+impl<K: Key, V: Value> Iterator for Rows<'_, K, V> {
+    type Item = (K, V);
+
+    fn next(&mut self) -> Option<(K, V)> {
+        self.read(End::Front)
+    }
+
+    fn last(mut self) -> Option<(K, V)> {
+        self.next_back()
+    }
+}
+
+impl<K: Key, V: Value> DoubleEndedIterator for Rows<'_, K, V> {
+    fn next_back(&mut self) -> Option<(K, V)> {
+        self.read(End::Back)
+    }
+}

@@ -1,0 +1,65 @@
+//! Keeps redb's writes in memory, so that it can open and repair a file without changing it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use redb::StorageBackend;
+
+use super::file::{Backend, PAGE_BYTES};
+
+#[derive(Debug)]
+pub(crate) struct Overlay {
+    file: Backend,
+    written: Mutex<Written>,
+}
+
+#[derive(Debug)]
+struct Written {
+    len: u64,
+    /// By offset. The header is at 0, and shorter than a page.
+    pages: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Overlay {
+    pub(crate) fn new(file: Backend) -> io::Result<Self> {
+        let written = Written { len: file.len()?, pages: BTreeMap::new() };
+        Ok(Self { file, written: Mutex::new(written) })
+    }
+
+    fn written(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl StorageBackend for Overlay {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.written().len)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let written = self.written();
+        for (out, offset) in out.chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
+            match written.pages.get(&offset).and_then(|page| page.get(..out.len())) {
+                Some(bytes) => out.copy_from_slice(bytes),
+                None => self.file.read(offset, out)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let offsets = (offset..).step_by(PAGE_BYTES);
+        self.written().pages.extend(offsets.zip(bytes.chunks(PAGE_BYTES).map(Vec::from)));
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.written().len = len;
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -73,7 +73,7 @@ pub trait TableApp: 'static {
     /// node does not start if a row has data in any other unknown field.
     ///
     /// A table's name exempts that table from the checks at startup. Its rows are kept. A node
-    /// still refuses to drop a table with rows in the start that adds another, as a rename would.
+    /// logs a warning if it drops a table with rows in the start that adds another, as a rename would.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// The highest command level that this release supports. See [`crate::App::level`].

@@ -22,7 +22,7 @@ const TRIPLE: &dyn Migration =
     &ForEachRow::new("double", 10, COUNTS, |tx, key, count| tx.insert(COUNTS, &key, &(count * 3)));
 
 const INCREMENT: &dyn Migration = &ForEachRow::new("increment", 10, COUNTS, |tx, key, count| {
-    tx.insert(COUNTS, &key, &(count + 1))
+    tx.insert(COUNTS, &key, &(count + 1));
 });
 
 const FIRST: u8 = 0;

@@ -20,6 +20,7 @@ use crate::support::simulation::simulate;
 const OLD: Table<String, u32> = Table::new("old");
 const NEW: Table<String, u32> = Table::new("new");
 const BY_NUMBER: Index<u32, String, u32> = Index::many("by_number", NEW, |_, number| vec![*number]);
+const ON_OLD: Index<u32, String, u32> = Index::new("old_numbers", OLD, u32::clone);
 const UNIQUE: &dyn AnyIndex = &BY_NUMBER.unique();
 
 /// Above 1, so that a raise from 0 passes over a level.
@@ -32,7 +33,7 @@ const CHECK: &dyn Migration = &ForEachRow::new("check", LEVEL, NEW, |_, name, _|
 
 thread_local! {
     static IS_UPGRADED: Cell<bool> = const { Cell::new(false) };
-    static EXTRA_LEVELS: Cell<u32> = const { Cell::new(0) };
+    static MIGRATIONS: Cell<&'static [&'static dyn Migration]> = const { Cell::new(&[LOWERCASE, CHECK]) };
     static INDEX: Cell<&'static dyn AnyIndex> = const { Cell::new(UNIQUE) };
 }
 
@@ -57,15 +58,17 @@ impl TableApp for Rooms {
     }
 
     fn level() -> u32 {
-        if IS_UPGRADED.get() { LEVEL + EXTRA_LEVELS.get() } else { 0 }
+        if IS_UPGRADED.get() { LEVEL } else { 0 }
     }
 
     fn indexes() -> Vec<&'static dyn AnyIndex> {
-        vec![INDEX.get()]
+        // The first release cannot declare an index that becomes unique later.
+        let is_declared = IS_UPGRADED.get() || INDEX.get().unique_levels().start == 0;
+        is_declared.then(|| INDEX.get()).into_iter().collect()
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
-        if IS_UPGRADED.get() { vec![LOWERCASE, CHECK] } else { Vec::new() }
+        if IS_UPGRADED.get() { MIGRATIONS.get().to_vec() } else { Vec::new() }
     }
 }
 
@@ -145,9 +148,8 @@ fn trial_of_a_blocked_migration_counts_more_rows_than_it_lists() {
 
 #[test]
 fn trial_warns_of_a_unique_index_that_a_move_leaves_behind() {
-    const ON_OLD: Index<u32, String, u32> = Index::new("old_numbers", OLD, u32::clone).unique();
     simulate(async {
-        INDEX.set(&ON_OLD);
+        INDEX.set(const { &ON_OLD.unique() });
         let cluster = TestCluster::new(1).unwrap();
         let report = trial(&upgraded(&cluster, |id| id).await).await;
         assert_eq!((report.failed, report.warnings.len()), (0, 1), "{report:?}");
@@ -156,18 +158,12 @@ fn trial_warns_of_a_unique_index_that_a_move_leaves_behind() {
 }
 
 #[test]
-fn trial_lists_the_duplicates_that_a_move_brings_into_an_index_which_becomes_unique_later() {
-    const LATER: Index<u32, String, u32> = BY_NUMBER.unique_from(LEVEL + 1);
+fn trial_of_a_migration_also_lists_the_duplicates_of_an_index_that_becomes_unique() {
     simulate(async {
-        INDEX.set(&BY_NUMBER);
+        MIGRATIONS.set(&[CHECK]);
+        INDEX.set(const { &ON_OLD.unique_from(LEVEL) });
         let cluster = TestCluster::new(1).unwrap();
-        drop(upgraded(&cluster, |id| id.min(118)).await);
-
-        INDEX.set(&LATER);
-        EXTRA_LEVELS.set(1);
-        let node: RoomsNode = cluster.restart_tables(0).await.unwrap();
-        node.ready().await.unwrap();
-        let report = trial(&node).await;
+        let report = trial(&upgraded(&cluster, |id| id.min(118)).await).await;
         assert_eq!((report.failed, report.warnings.len()), (0, 2), "{report:?}");
         assert_mentions(&report.warnings[0], "the key 118 ");
     });

@@ -30,7 +30,7 @@ const ENDED: Release = (2, &BY_NAME.unique_from(1).until(2));
 const DROPPED: Release = (2, &BY_NAME);
 const LOWERCASE: Release = (0, &Index::many("by_name", USERS, lowercase).unique());
 
-#[expect(clippy::ptr_arg, clippy::trivially_copy_pass_by_ref, reason = "an index gets references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "an index gets references")]
 fn lowercase(_: &u64, names: &Names) -> Names {
     names.iter().map(|name| name.to_lowercase()).collect()
 }
@@ -86,7 +86,6 @@ fn open_build<const BUILD: u8>(
     Tables::open(&StateDir::unmanaged(dir.as_ref()))
 }
 
-/// Returns the error that a caller would see.
 async fn register<const BUILD: u8>(
     tables: &mut Tables<Users<BUILD>>,
     id: u64,
@@ -95,7 +94,7 @@ async fn register<const BUILD: u8>(
     let commands = vec![Command::Insert(id, vec![name.to_owned()])];
     let slot = tables.applied().next();
     let mut replies = tables.apply(Batch { slot, clock: LogClock::default(), commands }).await;
-    replies.remove(0).into_result().map(drop).map_err(|error| error.to_string())
+    replies.remove(0).into_result().map(drop)
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ fn with_buffer(cache_bytes: usize, test: impl FnOnce(&Buffer)) {
 
 /// An odd number's key directly follows that of the number before it.
 fn key(number: u64) -> Bytes {
-    let even = [&[ROW], &(number / 2).to_be_bytes()[5..]].concat();
+    let even = [&[ROW], format!("{:05}", number / 2).as_bytes()].concat();
     if number.is_multiple_of(2) { even.into() } else { successor(&even) }
 }
 

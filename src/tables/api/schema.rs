@@ -418,7 +418,7 @@ impl Schema {
         let levels = index.unique_levels();
         if !levels.is_empty() && levels.start > self.level {
             return Err(
-                keys.error("it is unique only from a level above `TableApp::LEVEL`; raise that")
+                keys.error("it is unique only from a level above `TableApp::LEVEL`; increase that")
             );
         }
 

@@ -182,8 +182,8 @@ pub(crate) fn check_functions_agree(
             return Err(unsupported(format!(
                 "this release changes the function of the unique index {index:?}, so its replicas would \
                  accept other writes than those of the previous one; roll every node back to the \
-                 executable from before that change, then end the index with `until`, and add another \
-                 with `unique_from`; to use this release all the same, stop the nodes that run the other \
+                 very file that it ran before that change, then end the index with `until`, and add \
+                 another with `unique_from`; to use this release all the same, stop the nodes that run the other \
                  function, and start each once with the index's name in the setting `drop_fields` \
                  (PAXOS_DROP_FIELDS)"
             )));
@@ -213,6 +213,13 @@ pub(crate) fn check_releases_agree(
         };
         let differs = shared_levels(&earlier) != shared_levels(&own);
         if differs && tables.contains(&table.as_str()) && schema.named(table).is_some() {
+            if schema.level < stored_level {
+                return Err(unsupported(format!(
+                    "this release supports levels up to {}, but the tables have reached level \
+                     {stored_level}; start a release that supports that level",
+                    schema.level
+                )));
+            }
             if let Some(ended) =
                 earlier.iter().find(|other| other.index == *index && other.levels.end <= level)
                 && own.iter().all(|other| other.index != *index)

@@ -119,6 +119,7 @@ async fn ended_index_is_dropped_only_once_the_stored_tables_have_reached_its_end
     open(&dir, ENDED).unwrap();
     open(&dir, DROPPED).unwrap();
     open(&dir, (2, ADDED.1)).unwrap_err();
+    assert_mentions(&open(&dir, ADDED).unwrap_err(), "have reached level 2");
 }
 
 #[tokio::test]

@@ -96,7 +96,9 @@ fn refused_rollback_keeps_the_record_of_the_release_that_ran() {
 
         RELEASE.set(2);
         assert_mentions(&cluster.restart_tables::<Rooms>(0).await.unwrap_err(), "level");
-        assert_eq!(fs::read(state_dir(&cluster, 0).join("migration-names")).unwrap(), b"3");
+        let record = fs::read_to_string(state_dir(&cluster, 0).join("migration-names")).unwrap();
+        let facts = r#"facts {"build":null,"previous_build":null,"stored_level":3}"#;
+        assert_eq!(record.lines().collect::<Vec<_>>(), ["3", facts]);
     });
 }
 

@@ -45,7 +45,7 @@ fn panicking_copy(site: &Site, command: Option<&Command>) -> Option<Command> {
     let Command { id, bytes } = command?;
     let is_undone =
         cfg!(panic = "unwind") && site.program.has_tables() && site.setup.correct.is_none();
-    (is_undone && !site.is_timing.get() && digest_of(id).is_multiple_of(COMMANDS_PER_PANIC))
+    (is_undone && digest_of(id).is_multiple_of(COMMANDS_PER_PANIC))
         .then(|| Command { id: PANIC.to_owned(), bytes: bytes.clone() })
 }
 

@@ -31,8 +31,6 @@ pub(crate) struct Site {
     pub(crate) program: Arc<dyn Program>,
     pub(crate) bucket: SimBucket,
     pub(crate) nodes: Vec<Node>,
-    /// Whether commits are timed. A panic would delay them by several round trips.
-    pub(crate) is_timing: Cell<bool>,
     /// What a node gets at its next start.
     pub(crate) has_new_secret: Cell<bool>,
     pub(crate) release: Cell<Release>,
@@ -73,7 +71,6 @@ impl Site {
             program,
             bucket: SimBucket::new("backups", move || store.wall_clock()),
             nodes,
-            is_timing: Cell::default(),
             has_new_secret: Cell::default(),
             release: Cell::default(),
             build: Cell::default(),

@@ -43,7 +43,6 @@ pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
         });
     }
 
-    site.is_timing.set(true);
     let round_trips = draw(site, first, rng);
     slow_down(site, &round_trips, *rng.pick(&[1, 1, 10, 30])).await;
     sleep(SETTLE_TIME).await;

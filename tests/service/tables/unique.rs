@@ -30,7 +30,7 @@ const ENDED: Release = (2, &BY_NAME.unique_from(1).until(2));
 const DROPPED: Release = (2, &BY_NAME);
 const LOWERCASE: Release = (0, &Index::many("by_name", USERS, lowercase).unique());
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "an index gets references")]
+#[allow(clippy::ptr_arg, clippy::trivially_copy_pass_by_ref, reason = "an index gets references")]
 fn lowercase(_: &u64, names: &Names) -> Names {
     names.iter().map(|name| name.to_lowercase()).collect()
 }

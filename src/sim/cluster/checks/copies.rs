@@ -13,7 +13,7 @@ use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::SimFs;
 
 use super::history::{Heads, History};
-use super::recorder::Entry;
+use super::recorder::{Entry, FOUNDING};
 use crate::app::Context;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::checksums::Checksums;
@@ -24,6 +24,7 @@ use crate::sim::cluster::app::{MAIN, SEGMENT, SEGMENT_FILE, STATE_FILES};
 use crate::sim::cluster::node::LOG;
 use crate::sim::cluster::outcome::{Broken, Check};
 use crate::sim::cluster::plan::GROUPS_MAX;
+use crate::types::machine::founding;
 
 /// One group's data in one log.
 pub(crate) struct Holding {
@@ -44,7 +45,9 @@ impl Holding {
             return entry.cx.slot() <= self.committed;
         };
         for command in batch.commands() {
-            if command.payload.windows(id.len()).any(|bytes| bytes == id) {
+            // That entry's payload has no id.
+            let is_founding = command.kind == founding::ENTRY && entry.id == FOUNDING;
+            if is_founding || command.payload.windows(id.len()).any(|bytes| bytes == id) {
                 return true;
             }
         }

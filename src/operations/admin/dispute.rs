@@ -34,7 +34,7 @@ async fn await_skip(skips: &SharedSkips, slot: Slot) -> Result<(), &'static str>
         }
     };
     timeout(VERDICT_TIMEOUT, passed).await.map_err(|_| {
-        "the command is not skipped yet: that needs a majority that has panicked, and that no \
+        "the command is not skipped yet: that needs a leader that has panicked, and that no \
          running replica has applied it; the order stands until this node restarts"
     })?;
 

@@ -119,7 +119,7 @@ impl Driver {
         if matches!(frame, SkipFrame::Waiting { report: Some(_), .. })
             && self.leads
             && !self.shared.is_intact()
-            && !self.skipping.is_stuck()
+            && (!self.skipping.is_stuck() || self.shared.is_incomplete())
             && self.replica.transfer(from, self.clock.now()).is_ok()
         {
             self.note_handover(from, "its state cannot decide about a panic");
@@ -340,9 +340,11 @@ impl Driver {
                  to give up that answer instead, run {keep_state}, or start the nodes once with the \
                  setting `accept_changed_replay` (PAXOS_ACCEPT_CHANGED_REPLAY)"
             ),
-            (None, None, None) => {
-                "start the other voters: a majority must reach that slot".to_owned()
-            }
+            (None, None, None) => format!(
+                "start the other voters: a majority must reach that slot; if they run, but their tables \
+                 are damaged, they may have answered it, so replace this node's release with a corrected one, \
+                 or give up that answer with {keep_state}"
+            ),
         };
 
         let cause =

@@ -4,15 +4,18 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use paxos::admin::{Answer, Request};
+use paxos::sim::ask_node;
 use paxos::tables::{Tables, open_tables};
-use paxos::{GroupId, HostService, Kinds, Opener, Service, TestCluster};
+use paxos::{ClientError, GroupId, HostService, Kinds, Opener, Service, TestCluster};
 use paxos_env::fs::{self, File};
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::{sleep, timeout};
 
-use super::cluster::{assert_mentions, state_dir};
+use super::cluster::{assert_mentions, cause, state_dir};
 use super::hotel::{
-    Command, EMILE, FAULTY, FIRST, FIXED, Hotel, HotelNode, ROOMS, book, copies, found, rows,
+    Command, EMILE, FAULTY, FIRST, FIXED, Hotel, HotelNode, ROOMS, book, copies, found, restart,
+    rows, warning,
 };
 use super::map::FILE;
 use super::panic_rollouts::{SECOND, STUCK, open, trim};
@@ -28,6 +31,13 @@ async fn fill<const IS_FIXED: bool>(node: &HotelNode<IS_FIXED>, rooms: usize) {
         let booking = |room: usize| Command::Book(room.to_string(), "x".repeat(10_000));
         node.execute_all((first..first + 20).map(booking).collect()).await.unwrap();
     }
+}
+
+/// Overwrites all of a node's tables except their header.
+fn damage_tables(cluster: &TestCluster, index: usize) {
+    let path = state_dir(cluster, index).join(FILE);
+    let garbage = vec![7; fs::read(&path).unwrap().len() - 4096];
+    File::options().write(true).open(path).unwrap().write_all_at(&garbage, 4096).unwrap();
 }
 
 #[test]
@@ -63,14 +73,72 @@ fn leader_that_finds_damage_at_the_panic_lets_a_follower_decide() {
         // After a restart, the rows in the middle of the table are only in the file.
         let nodes = cluster.start_tables::<Hotel<FAULTY>>().await.unwrap();
         let leader = nodes.iter().position(|node| node.id() == node.leader()).unwrap();
-        let path = state_dir(&cluster, leader).join(FILE);
-        let garbage = vec![7; fs::read(&path).unwrap().len() - 4096];
-        File::options().write(true).open(path).unwrap().write_all_at(&garbage, 4096).unwrap();
+        damage_tables(&cluster, leader);
 
         let follower = &nodes[(leader + 1) % 3];
         expect_panic(timeout(SECOND, follower.execute(check_in("1070", EMILE))).await.unwrap());
         assert_eq!(rows(&nodes[leader], ROOMS).await, rows(follower, ROOMS).await);
         assert_eq!(copies(&nodes[leader]), 1);
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn order_skips_a_panic_that_a_damaged_majority_cannot_reach() {
+    simulate(async {
+        for intact_leads in [true, false] {
+            let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
+            fill(&nodes[0], 100).await;
+
+            let nodes = cluster.start_tables::<Hotel<FAULTY>>().await.unwrap();
+            let leader = nodes.iter().position(|node| node.id() == node.leader()).unwrap();
+            let intact = if intact_leads { leader } else { (leader + 1) % 3 };
+            for index in (0..3).filter(|index| *index != intact) {
+                damage_tables(&cluster, index);
+            }
+
+            let node = &nodes[intact];
+            let outcome = timeout(10 * SECOND, node.execute(check_in("1070", EMILE))).await;
+            assert!(!matches!(outcome, Ok(Ok(_) | Err(ClientError::Rejected(_)))), "{outcome:?}");
+            warning(&nodes[intact..=intact], STUCK).await;
+            assert_mentions(&node.health(), "`paxosctl keep-state` here");
+
+            let answer = ask_node(node.probes(), &Request::KeepState).await;
+            assert!(matches!(answer, Ok(Answer::StateKept(_))), "{answer:?}");
+            let kept = rows(node, ROOMS).await;
+            assert_eq!(kept.len(), 101);
+            for other in &nodes {
+                assert_eq!(rows(other, ROOMS).await, kept);
+            }
+        }
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn leader_that_is_damaged_while_it_waits_lets_a_follower_decide_the_next_panic() {
+    simulate(async {
+        let (mut cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
+        let third = restart::<FIXED>(&cluster, 2, FIRST).await;
+        third.execute(check_in("2", EMILE)).await.unwrap().unwrap();
+        third.execute(check_in("3", EMILE)).await.unwrap().unwrap();
+        kill(&cluster, &[0, 1, 2]).await;
+
+        cluster.settings_mut().scrub_interval = Some(2 * SECOND);
+        let nodes = join_all([0, 1].map(|index| open::<FAULTY>(&cluster, index))).await;
+        warning(&nodes, STUCK).await;
+        let leader = nodes.iter().position(|node| node.id() == node.leader()).unwrap();
+        damage_tables(&cluster, leader);
+        let is_found = || nodes[leader].health().to_string().contains("are damaged");
+        until_within(PATIENCE, "the scrub", is_found).await;
+
+        let follower = &nodes[1 - leader];
+        for _ in ["2", "3"] {
+            until_within(PATIENCE, "the wait", || cause(follower, STUCK).is_some()).await;
+            let answer = ask_node(follower.probes(), &Request::KeepState).await;
+            assert!(matches!(answer, Ok(Answer::StateKept(_))), "{answer:?}");
+        }
+        assert_eq!(rows(&nodes[leader], ROOMS).await, ["1=Ada"]);
     });
 }
 

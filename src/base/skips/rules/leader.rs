@@ -119,9 +119,10 @@ impl Skips {
         let voters = || members.all().filter(|id| members.votes(*id));
         let has_majority =
             voters().filter(|id| reports.contains_key(id)).count() * 2 > voters().count();
+        // An order needs none, because voters with damaged tables can never report.
         let is_ordered = reports.values().any(|report| report.is_ordered);
 
-        (has_majority && (is_ordered || self.awaited(members).is_empty())).then(|| Entry::Skip {
+        (is_ordered || has_majority && self.awaited(members).is_empty()).then(|| Entry::Skip {
             slot,
             round: attempt.round,
             read: self.log.read,

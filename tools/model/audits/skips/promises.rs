@@ -31,7 +31,7 @@ pub(super) struct Clients {
     /// An operator has given up a removed member's answers up to this slot.
     given_up: Slot,
     ordered: BTreeSet<Slot>,
-    /// The ordered slots whose skip did not wait for a member. Audits repair its tables.
+    /// The ordered slots whose skip did not wait for a member, or for a majority. Audits repair its tables.
     overridden: BTreeSet<Slot>,
     pub(super) broken: Option<Broken>,
 }
@@ -180,7 +180,7 @@ impl World {
                 .filter_map(|id| Some((*id, self.advice(*id)?)))
                 .find(|(_, advice)| self.can_follow(*advice, &running));
             let (id, advice) = advised.ok_or(Broken::AdviceDoesNotHelp)?;
-            // An order fails without a majority at that slot, which leaves the other remedy.
+            // An order fails without a leader at that slot, which leaves the other remedy.
             let is_new_order = || self.after(&Step::KeepState(id)).as_ref() != Some(&self);
             let step = match advice {
                 Advice::AwaitCopy => break,

@@ -238,13 +238,15 @@ impl World {
         let Proposed::Chosen(last) = self.proposed else { return None };
         let view = self.view(leader);
         let end = self.end();
+        let voters = self.voters.clone();
         let node = self.node(leader)?;
         (node.rules.read() >= last.max(node.committed_at_start)).then_some(())?;
 
         let entry = node.rules.proposal(&view)?;
         node.logged = end.next();
+        let reports = voters.iter().filter(|id| node.rules.has_reported(**id)).count();
         if let Entry::Skip { slot, .. } = entry
-            && !node.rules.awaited(&view).is_empty()
+            && (!node.rules.awaited(&view).is_empty() || reports * 2 <= voters.len())
         {
             self.clients.on_override(slot);
         }

@@ -195,6 +195,12 @@ impl Switch {
         self.lock().reachable(host).is_some()
     }
 
+    /// Returns the other hosts to which a call would be sent.
+    pub(crate) fn reachable_peers(&self) -> Vec<ReplicaId> {
+        let state = self.lock();
+        state.peers.keys().copied().filter(|host| state.reachable(*host).is_some()).collect()
+    }
+
     /// Returns whether this host has just made a link, and has had no time to answer a heartbeat.
     pub(crate) fn is_connecting(&self, host: ReplicaId) -> bool {
         let state = self.lock();

@@ -9,11 +9,14 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::app::Query;
 use paxos::backup::Backup;
-use paxos::tables::{Amount, AnyTable, AppState, Table, TableApp, Tables, Transaction, View};
+use paxos::tables::{
+    Amount, AnyTable, AppState, Table, TableApp, Tables, Transaction, View, open_tables,
+};
 use paxos::{
-    AppNode, ClientError, Context, GroupId, Kinds, Node, Opener, Rejection, RequestNumber,
+    AppNode, Change, ClientError, Context, GroupId, Kinds, Node, Opener, Rejection, RequestNumber,
     SessionRequest, StateDir, StateMachine, TestCluster,
 };
+use paxos_core::quorum::QuorumRule;
 use paxos_env::fs::{self, File};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -384,6 +387,45 @@ fn tables_come_back_after_an_absence_a_wipe_damage_and_a_restore() {
         for node in cluster.start_tables().await.unwrap() {
             assert_eq!(times(&node, "19").await, 2);
         }
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn damaged_voter_gets_a_copy_from_members_that_it_never_knew() {
+    simulate(async {
+        let cluster = cluster();
+        let nodes = cluster.start_tables::<Tally>().await.unwrap();
+        say_many(&nodes[0]).await;
+        cluster.stop(2).await;
+        let file = File::options().write(true).open(state_dir(&cluster, 2).join(FILE)).unwrap();
+        file.write_all_at(&[7; 8192], 0).unwrap();
+
+        // The voters grow to five, and the two that the damaged one knows then stop.
+        let scratch = Scratch::new();
+        let mut new = Vec::new();
+        for port in [9000, 9001] {
+            let mut settings = cluster.settings(0).listen(format!("127.0.0.1:{port}"));
+            settings.dir = Some(scratch.path().join(port.to_string()));
+            settings.observer = true;
+            let node = open_tables::<Tally>(settings).await.unwrap();
+            node.ready().await.unwrap();
+            new.push(node);
+        }
+        let voters: Vec<_> = new[1].membership().unwrap().members().cloned().collect();
+        let change = Change::Set { voters, observers: Vec::new(), rule: QuorumRule::Majority };
+        eventually("five voters", async || new[1].reconfigure(change.clone()).await.ok()).await;
+        say_many(&new[0]).await;
+        for node in new.iter().filter_map(|node| node.node()) {
+            node.snapshot().await.unwrap();
+            node.trim(None).await.unwrap();
+        }
+        cluster.stop(0).await;
+        cluster.stop(1).await;
+
+        let returned = cluster.open_tables::<Tally>(2).await.unwrap();
+        assert_eq!(times(&returned, "19").await, 2);
+        assert_eq!(returned.membership().unwrap().voters().len(), 5);
     });
 }
 

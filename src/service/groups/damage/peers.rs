@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
 
 use super::LocalReplica;
 use crate::low_level::node::control;
@@ -38,8 +38,11 @@ impl LocalReplica<'_> {
 
     /// Returns whether a peer has read back a whole state that is newer than this replica's.
     pub(super) async fn ask_to_verify(&self, host: ReplicaId) -> Result<bool, CallError> {
-        let above = self.node.state_slot().number().to_le_bytes();
-        Ok(self.ask(host, VERIFY, &above, VERIFY_TIMEOUT).await? == INTACT)
+        let mut body = self.node.state_slot().number().to_le_bytes().to_vec();
+        if !self.peers().contains(&host) {
+            body.extend(self.node.membership().epoch().number().to_le_bytes());
+        }
+        Ok(self.ask(host, VERIFY, &body, VERIFY_TIMEOUT).await? == INTACT)
     }
 
     async fn ask(
@@ -69,7 +72,14 @@ impl Groups {
                 let dir = self.state_dir(group)?;
                 dir.with_files(move |files| Ok(files.serve(&request))).await.ok()?
             }
-            VERIFY => self.verify_state(group, Slot::new(request.try_get_u64_le().ok()?)).await,
+            VERIFY => {
+                let above = Slot::new(request.try_get_u64_le().ok()?);
+                let shared = self.running(group)?.shared();
+                if has_left(request, shared.published(|own| own.membership.epoch())) {
+                    return None;
+                }
+                self.verify_state(group, above).await
+            }
             _ => None,
         }
     }
@@ -85,5 +95,26 @@ impl Groups {
         // Opening an image reads all of it, to compute its digest.
         let slot = control::open_image(&shared).await.ok()?.meta.slot;
         (slot > above && !shared.is_incomplete()).then_some(Bytes::from_static(INTACT))
+    }
+}
+
+/// Returns whether the rest of a request names a membership that lacks this replica, and is not
+/// older than its own. This replica is then about to be deleted, so it is no source.
+fn has_left(mut rest: Bytes, own: Epoch) -> bool {
+    rest.try_get_u32_le().is_ok_and(|epoch| Epoch::new(epoch) >= own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_outside_the_callers_membership_is_a_source_only_with_a_later_one() {
+        let named = |epoch| Bytes::copy_from_slice(&Epoch::new(epoch).number().to_le_bytes());
+        let own = Epoch::new(5);
+
+        assert!(!has_left(Bytes::new(), own), "the caller knows it as a member");
+        assert!(!has_left(named(4), own));
+        assert!(has_left(named(6), own));
     }
 }

@@ -36,7 +36,12 @@ impl LocalReplica<'_> {
             return true;
         }
 
-        for host in self.peers() {
+        // All members that this replica knows may have been replaced while it was away.
+        let members = self.peers();
+        let mut others = self.groups.host.resources().switch.reachable_peers();
+        others.retain(|host| !members.contains(host));
+
+        for host in members.into_iter().chain(others) {
             if self.ask_to_verify(host).await == Ok(true) {
                 return true;
             }

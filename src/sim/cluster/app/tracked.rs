@@ -59,10 +59,16 @@ impl<C: Serialize + DeserializeOwned> Write<C> {
 
     /// If this is a timer's command, checks that the state wants it now.
     pub(super) fn check_timer(&self, cx: &Context, next: impl FnOnce() -> Option<(SystemTime, C)>) {
-        let is_wanted =
-            |(due, command)| due <= cx.now() && digest(&command) == digest(&self.command);
-        if self.id == TIMER && !next().is_some_and(is_wanted) {
-            timers::record_unwanted(cx, encode(&self.command));
+        if self.id != TIMER {
+            return;
+        }
+
+        let is_wanted = |(due, command): &(SystemTime, C)| {
+            *due <= cx.now() && digest(command) == digest(&self.command)
+        };
+        match next().filter(is_wanted) {
+            Some((due, _)) => timers::record_fired(cx, due),
+            None => timers::record_unwanted(cx, encode(&self.command)),
         }
     }
 }

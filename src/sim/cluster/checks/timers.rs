@@ -3,7 +3,8 @@
 //! The exception is a recovery, which may keep a slot and lose the one before it. Like the record of
 //! the histories, these records are local to the run's thread.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
@@ -11,7 +12,11 @@ use paxos_core::ids::Slot;
 
 use crate::app::Context;
 
+/// A timer that fires later than this has waited behind others.
+const BACKLOG: Duration = Duration::from_secs(5);
+
 thread_local! {
+    static FIRED_LATE: Cell<u64> = const { Cell::new(0) };
     static EXCUSED_SLOTS: RefCell<BTreeSet<Slot>> = RefCell::default();
     static EXCUSED_COMMANDS: RefCell<BTreeMap<(Slot, SystemTime), Vec<u8>>> = RefCell::default();
 }
@@ -31,4 +36,15 @@ pub(crate) fn record_unwanted(cx: &Context, command: Vec<u8>) {
 /// Returns what [`record_unwanted`] has recorded, for the reference copy of the app.
 pub(crate) fn unwanted_command(cx: &Context) -> Option<Vec<u8>> {
     EXCUSED_COMMANDS.with_borrow(|commands| commands.get(&(cx.slot(), cx.now())).cloned())
+}
+
+/// Records that a replica applies the command of a timer that was `due`.
+pub(crate) fn record_fired(cx: &Context, due: SystemTime) {
+    let is_late = cx.now().duration_since(due).is_ok_and(|lateness| lateness > BACKLOG);
+    FIRED_LATE.set(FIRED_LATE.get() + u64::from(is_late));
+}
+
+/// Returns a count that grows while some group has a backlog of timers.
+pub(crate) fn fired_late() -> u64 {
+    FIRED_LATE.get()
 }

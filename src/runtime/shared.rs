@@ -141,6 +141,9 @@ pub(crate) struct Shared {
     is_damaged: AtomicBool,
     /// Whether parts of the state machine's files await their repair.
     pub(crate) has_damaged_parts: AtomicBool,
+    /// Whether no peer had one of those parts when it was last asked for.
+    #[cfg(feature = "service")]
+    pub(crate) lacks_source: AtomicBool,
     /// Whether the state machine keeps its files in a directory that the library manages.
     pub(crate) has_state_dir: AtomicBool,
     /// Whether all requests are refused, because a second cluster claims to be this one.
@@ -224,6 +227,8 @@ impl Shared {
             is_incomplete: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
             has_damaged_parts: AtomicBool::new(false),
+            #[cfg(feature = "service")]
+            lacks_source: AtomicBool::new(false),
             has_state_dir: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             owners: AtomicU64::new(0),

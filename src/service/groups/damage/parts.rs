@@ -21,12 +21,9 @@ use crate::types::machine::files::{DamagedPart, RepairStep};
 /// The problem of a replica with damaged parts.
 pub(crate) const STATE_REPAIR: &str = "state_repair";
 
-const NO_SOURCE: &str = "and no running replica has an intact copy";
-
 /// Returns whether every peer has been asked for a damaged part, and none has it.
 pub(crate) fn is_beyond_repair(node: &Shared) -> bool {
-    let has_no_source = |problem: &Problem| problem.cause.ends_with(NO_SOURCE);
-    node.has_damaged_parts.load(Ordering::Relaxed) && node.problems.list().iter().any(has_no_source)
+    node.has_damaged_parts.load(Ordering::Relaxed) && node.lacks_source.load(Ordering::Relaxed)
 }
 
 /// Why a part cannot be repaired now.
@@ -59,7 +56,7 @@ fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
         ),
         Some(Obstacle::NoSource) => Problem::unready(
             STATE_REPAIR,
-            format!("{cause}, {NO_SOURCE}"),
+            format!("{cause}, and no running replica has an intact copy"),
             "start the other replicas, delete that data through the service, or restore a backup",
         ),
     }
@@ -92,12 +89,13 @@ impl LocalReplica<'_> {
 
             self.node.has_damaged_parts.store(!parts.is_empty(), Ordering::Relaxed);
             if parts.is_empty() {
+                self.node.lacks_source.store(false, Ordering::Relaxed);
                 return self.node.problems.clear(STATE_REPAIR);
             }
 
             for part in parts.iter().filter(|part| known.insert(part.id)) {
                 meters.count_found(Place::State);
-                self.node.problems.report(problem(&part.cause, None));
+                self.report(&part.cause, None);
             }
 
             let mut blocked = None;
@@ -113,13 +111,19 @@ impl LocalReplica<'_> {
             drop(attempt);
 
             if let Some((cause, obstacle)) = blocked {
-                self.node.problems.report(problem(&cause, Some(&obstacle)));
+                self.report(&cause, Some(&obstacle));
                 self.hand_over(&obstacle).await;
             } else {
                 backoff = retry_pauses();
             }
             let _ = timeout(backoff.next_pause(), self.dir.repair_requested()).await;
         }
+    }
+
+    fn report(&self, cause: &str, obstacle: Option<&Obstacle>) {
+        let lacks_source = matches!(obstacle, Some(Obstacle::NoSource));
+        self.node.lacks_source.store(lacks_source, Ordering::Relaxed);
+        self.node.problems.report(problem(cause, obstacle));
     }
 
     /// Lets a replica lead that may be able to serve the damaged part.

@@ -8,7 +8,7 @@ use paxos::tables::{
 };
 use paxos::{AppNode, Context, GroupId, Kinds, Opener, StateDir, TestCluster};
 use testkit::{PATIENCE, eventually, until_within};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::{assert_mentions, cause};
 use super::hotel::AUDIT_TIME;
@@ -73,10 +73,18 @@ impl<const RELEASE: u8> TableApp for Counts<RELEASE> {
 }
 
 async fn start<const RELEASE: u8>(cluster: &TestCluster, index: usize) -> Host<RELEASE> {
-    let kinds = Kinds::new().tables::<Counts<RELEASE>>("counts");
+    start_with_kind::<RELEASE, RELEASE>(cluster, index).await
+}
+
+/// Starts a node whose created groups have the app of another release than its main group.
+async fn start_with_kind<const RELEASE: u8, const KIND: u8>(
+    cluster: &TestCluster,
+    index: usize,
+) -> Host<RELEASE> {
+    let kinds = Kinds::new().tables::<Counts<KIND>>("counts");
     let opener = Opener::new(cluster.settings(index)).kinds(kinds);
     let node = opener.tables::<Counts<RELEASE>>().await.unwrap();
-    node.ready().await.unwrap();
+    timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
     node
 }
 
@@ -163,6 +171,39 @@ fn group_that_never_knew_a_migration_is_rolled_back_to_the_release_that_has_it()
 
         let rolled_back: Host<DOUBLING> = replace(&cluster, 0, &new[0]).await;
         assert_needs_no_migration(&rolled_back).await;
+    });
+}
+
+/// The silent founder might run a release that ignores the record, so the group gets none.
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn group_without_a_record_runs_but_is_not_raised_past_a_migration_automatically() {
+    simulate(async {
+        IS_UNLISTED.set(true);
+        let mut cluster = TestCluster::new(3).unwrap();
+        let starts = (0..3).map(|index| start_with_kind::<RETIRING, FIRST>(&cluster, index));
+        let first = join_all(starts).await;
+        first[2].shutdown().await.unwrap();
+
+        let host = first[0].host();
+        eventually("a group", async || host.create(GROUP, "counts").await.ok()).await;
+        let group = host.group::<Tables<Counts<FIRST>>>(GROUP).await.unwrap();
+        group.execute((1, 7)).await.unwrap().unwrap();
+        sleep(AUDIT_TIME).await;
+
+        join_all(first[..2].iter().map(|node| node.shutdown())).await;
+        let unlisted = join_all((0..3).map(|index| start::<RETIRING>(&cluster, index))).await;
+        join_all(unlisted.iter().map(|node| node.shutdown())).await;
+
+        IS_UNLISTED.set(false);
+        cluster.settings_mut().auto_raise = true;
+        let retiring = join_all((0..3).map(|index| start::<RETIRING>(&cluster, index))).await;
+        let refuses = |node: &Host<RETIRING>| node.prometheus().contains("raise_refused");
+        until_within(PATIENCE, "the warning", || retiring.iter().any(refuses)).await;
+
+        let group = retiring[0].host().group::<Tables<Counts<RETIRING>>>(GROUP).await.unwrap();
+        let seen = group.read(|view| (view.level(), view.get(COUNTS, &1))).await.unwrap();
+        assert_eq!(seen, (0, Some(7)));
     });
 }
 

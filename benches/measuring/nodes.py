@@ -107,27 +107,6 @@ def remote(build: Build) -> Iterator[Table]:
             yield with_ratio(local | table, "Of local", "Per second", reference["Per second"])
 
 
-def layers(build: Build) -> Iterator[Table]:
-    """Each load's ratio is to the load that it builds on."""
-    app = "--app record --entries 100000"
-    tables = f"{app} --state tables"
-    loads = [
-        ("Writes to a bare `Node`", DURABLE, None),
-        ("Writes to an `App`", app, "Writes to a bare `Node`"),
-        ("Writes to tables", tables, "Writes to an `App`"),
-        ("Lookups in an `App`", f"{app} --reads 100", None),
-        ("Lookups in tables", f"{tables} --reads 100", "Lookups in an `App`"),
-    ]
-
-    table: Table = {}
-    for name, arguments, below in loads:
-        rows = build.rows(arguments, [name], ["Per second", "CPU µs", "Allocations", "Failed"])
-        if below in table:
-            rows = with_ratio(rows, "Of the row above", "Per second", table[below]["Per second"])
-        table |= rows
-        yield rows
-
-
 def overload(build: Build) -> Iterator[Table]:
     names = [
         "Closed loop, 1,024 clients",
@@ -149,16 +128,6 @@ def overload(build: Build) -> Iterator[Table]:
 
     table = with_ratio(table, "Of peak", "Per second", closed["Per second"])
     yield with_ratio(table, "Times closed p50", "p50 ms", closed["p50 ms"])
-
-
-def snapshots(build: Build) -> Iterator[Table]:
-    arguments = (
-        "--app record --entries 1000000 --payload 40 --snapshot-every 2 --rate 1000 --warm-up 0.1"
-    )
-    columns = ["p50 ms", "Longest ms", "Snapshots"]
-    yield build.rows(arguments, ["Without `App::fork`"], columns, 8)
-    yield build.rows(arguments + " --fork", ["With `App::fork`"], columns, 8)
-    yield build.rows(arguments + " --state rpds", ["With `App::fork` of an rpds map"], columns, 8)
 
 
 def distance(build: Build) -> Iterator[Table]:

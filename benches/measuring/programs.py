@@ -34,7 +34,6 @@ COLUMNS: dict[str, Callable[[Any], float | None]] = {
     "Fsyncs per write": lambda row: COLUMNS["Fsyncs"](row),
     "Frames": lambda row: (row["costs"] or {}).get("frames_per_command"),
     "UDP sends": lambda row: (row["costs"] or {}).get("udp_sends_per_command"),
-    "Snapshots": lambda row: row["delays"]["snapshots"],
     "Elections": lambda row: (row["delays"] or {}).get("elections"),
     "Busy or failed": lambda row: row["errors"],
     "Failed": lambda row: row["errors"],

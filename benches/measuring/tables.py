@@ -13,14 +13,23 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/performance.md"
 
 # Measured only for a ratio. The page has these loads in other tables.
-REFERENCE_LOADS = {
-    "Only writes",
-    "Only reads",
-    "`Node`, local clients",
-    "`App`, local clients",
-    "Closed loop, 1,024 clients",
+REFERENCE_LOADS = {"`Node`, local clients", "`App`, local clients"}
+# A median of ratios differs from the ratio of the medians beside it, so the page leaves these out.
+RATIOS = ["Ratio", "Of local", "Of peak", "Times closed p50"]
+# The columns whose range is shown.
+RANGED = {
+    "Per second",
+    "Longest ms",
+    "Longest time without an answer, ms",
+    "`consistent-core`",
+    "etcd",
+    "Tables",
+    "hiqlite",
+    "Ours",
+    "omnipaxos",
+    "raft",
+    "openraft",
 }
-REFERENCE_COLUMNS = {"layers": ["Per second"]}
 SUMMED = ("Elections", "Failed")
 
 
@@ -45,6 +54,19 @@ def figure(value: float | str | None) -> str:
     return f"{float(f'{value:.3g}'):,.3f}".rstrip("0").rstrip(".")
 
 
+def with_ranges(table: Table, rounds: list[Table]) -> Table:
+    """Follows the main figures with their lowest and highest value in the rounds."""
+
+    def cell(name: str, column: str) -> float | str | None:
+        median: float | None = table[name][column]
+        if median is None or column not in RANGED or len(rounds) == 1:
+            return median
+        values = [one[name][column] for one in rounds]
+        return f"{figure(median)} ({figure(min(values))} to {figure(max(values))})"
+
+    return {name: {column: cell(name, column) for column in row} for name, row in table.items()}
+
+
 def markdown(table: Table) -> str:
     columns = list(dict.fromkeys(column for row in table.values() for column in row))
     lines = [["Load", *columns], ["---"] * (len(columns) + 1)]
@@ -54,9 +76,9 @@ def markdown(table: Table) -> str:
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def without_hidden_columns(section: str, table: Table) -> Table:
+def without_hidden_columns(table: Table) -> Table:
     zero = [name for name in SUMMED if all(row.get(name) == 0 for row in table.values())]
-    hidden = zero + REFERENCE_COLUMNS.get(section, [])
+    hidden = zero + RATIOS
     return {
         load: {name: value for name, value in row.items() if name not in hidden}
         for load, row in table.items()
@@ -65,8 +87,7 @@ def without_hidden_columns(section: str, table: Table) -> Table:
 
 def write_table(section: str, table: Table) -> None:
     shown = {load: row for load, row in table.items() if load not in REFERENCE_LOADS}
-    text = markdown(without_hidden_columns(section, shown))
-    text = text.replace("| Ratio |", "| Median ratio |")
+    text = markdown(without_hidden_columns(shown))
 
     marker = f"<!-- benches/measure {section} -->\n"
     page, count = re.subn(

@@ -159,6 +159,8 @@ pub(crate) struct Shared {
     pub(crate) leadership: watch::Sender<Leadership>,
     /// Notifies one task when the leader or the published memberships have changed.
     pub(crate) roles_changed: Notify,
+    /// Notified when the host of a main group is drained.
+    pub(crate) drained: Notify,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
     /// The failure that the state machine reported, which becomes the reason of the stop.
     pub(crate) failure: OnceLock<StopReason>,
@@ -184,7 +186,6 @@ impl Shared {
         known: Level,
     ) -> Arc<Self> {
         let applied = published.status.applied;
-        let events = NodeEventState { applied, ..NodeEventState::default() };
         let driver = Arc::default();
         Arc::new(Self {
             admission: Arc::new(Admission::new(options.requests_max)),
@@ -237,9 +238,10 @@ impl Shared {
             #[cfg(feature = "ctl")]
             metric_sources: Sources::default(),
             controls: Mutex::new(Vec::new()),
-            events: watch::Sender::new(events),
+            events: watch::Sender::new(NodeEventState { applied, ..NodeEventState::default() }),
             leadership: watch::Sender::new(Leadership::Unknown),
             roles_changed: Notify::new(),
+            drained: Notify::new(),
             stopped: watch::Sender::new(None),
             failure: OnceLock::new(),
             guards: watch::Sender::new(()),

@@ -30,10 +30,13 @@ pub(crate) fn run(target: &OneHost, request: Request) -> Result<(), Failure> {
     }
 
     still_leads.first().map_or(Ok(()), |first| {
+        let groups = match still_leads.len() - 1 {
+            0 => first.to_string(),
+            others => format!("{first} and {others} other groups"),
+        };
         Err(Failure::Failed(format!(
-            "{replica} still leads {first} and {} other groups, because no other voter can take \
-             over: the others are drained, unfit or down; check paxosctl groups, and run this again",
-            still_leads.len() - 1
+            "{replica} still leads {groups}, because no other voter can take over: the others are \
+             drained, unfit or down; it stays drained, and hands over once one can; see paxosctl status"
         )))
     })
 }

@@ -354,6 +354,9 @@ impl Driver {
     pub(super) fn set_drained(&mut self, is_draining: bool, now: Time) {
         self.handover.is_draining = is_draining;
         self.update_priority();
+        if is_draining {
+            self.shared.drained.notify_one();
+        }
         if core::mem::replace(&mut self.handover.reports_drain, is_draining) != is_draining {
             self.handover.questions = Pause::default();
             self.ask_for_reports(now);

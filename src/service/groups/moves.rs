@@ -60,11 +60,18 @@ pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>)
 }
 
 impl Groups {
-    /// Gives away the main group's leadership whenever a drained host wins it. Other groups do that
+    /// Gives away the main group's leadership whenever a drained host has it. Other groups do that
     /// by their priorities. Runs until it is cancelled.
     pub(crate) async fn keep_main_group_drained(self: Arc<Self>) {
         let mut leadership = self.hosts.leadership.subscribe();
-        while leadership.changed().await.is_ok() {
+        loop {
+            tokio::select! {
+                Ok(()) = leadership.changed() => {}
+                () = self.hosts.drained.notified() => {}
+            }
+
+            // The drain makes the first attempts itself, and reports their outcome.
+            sleep(self.settings.config.heartbeat_interval).await;
             while self.host.is_draining() && leads(&self.hosts) {
                 // A failed transfer is tried again.
                 let _ = transfer(&self.hosts, None).await;

@@ -135,6 +135,27 @@ fn drained_node_gives_away_the_main_group_whenever_it_wins_it() {
 }
 
 #[test]
+fn drained_leader_that_had_to_stay_hands_over_once_another_is_undrained() {
+    simulate(async {
+        let site = Site::new().await;
+        let mut nodes = site.founded().await;
+        nodes.sort_by_key(|node| node.id() == node.leader());
+        let [first, second, leader] =
+            nodes.each_ref().map(|node| node.host().host().unwrap().clone());
+        for follower in [&first, &second] {
+            assert_eq!(follower.drain().await, []);
+        }
+        // Their reports are under way.
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(leader.drain().await, [GroupId::default()]);
+
+        second.undrain();
+        let has_moved = async || (nodes[0].leader() == nodes[1].id()).then_some(());
+        eventually("another leader", has_moved).await;
+    });
+}
+
+#[test]
 fn level_rises_by_itself_after_the_last_host_is_upgraded() {
     simulate(async {
         let site = Site::new().await;

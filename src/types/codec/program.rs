@@ -3,7 +3,7 @@
 use core::any::{TypeId, type_name};
 use core::hash::{Hash as _, Hasher as _};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::sync::LazyLock;
 
 use paxos_core::trace::Digest;
@@ -40,7 +40,9 @@ pub(crate) fn covers_shared_libraries() -> bool {
 }
 
 /// Returns the length and the CRC-32C.
-fn checksum(mut file: Box<dyn Read>) -> io::Result<(u64, u32)> {
+fn checksum(file: Box<dyn Read>) -> io::Result<(u64, u32)> {
+    // Each start waits for this, and small reads are slower.
+    let mut file = BufReader::with_capacity(256 << 10, file);
     let mut writer = crc32c::Crc32cWriter::new(io::sink());
     let len = io::copy(&mut file, &mut writer)?;
     Ok((len, writer.crc32c()))

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 
 use futures::future::join_all;
+use paxos::admin::Request;
+use paxos::sim::ask_node;
 use paxos::tables::{
     AnyTable, ForEachRow, Migration, Retired, Table, TableApp, Tables, Transaction,
 };
@@ -200,6 +202,9 @@ fn group_without_a_record_runs_but_is_not_raised_past_a_migration_automatically(
         let retiring = join_all((0..3).map(|index| start::<RETIRING>(&cluster, index))).await;
         let refuses = |node: &Host<RETIRING>| node.prometheus().contains("raise_refused");
         until_within(PATIENCE, "the warning", || retiring.iter().any(refuses)).await;
+        let leader = retiring.iter().find(|node| refuses(node)).unwrap();
+        let health = ask_node(leader.probes(), &Request::Health).await;
+        assert_mentions(&format!("{health:?}"), "run `paxosctl raise` for it");
 
         let group = retiring[0].host().group::<Tables<Counts<RETIRING>>>(GROUP).await.unwrap();
         let seen = group.read(|view| (view.level(), view.get(COUNTS, &1))).await.unwrap();

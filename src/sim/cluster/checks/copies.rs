@@ -13,8 +13,9 @@ use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::SimFs;
 
 use super::history::{Heads, History};
-use super::recorder::{Entry, FOUNDING};
+use super::recorder::{Entry, FOUNDING, STEP};
 use crate::app::Context;
+use crate::base::migration_step;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::checksums::Checksums;
 use crate::operations::backup::recover::missing;
@@ -44,8 +45,12 @@ impl Holding {
         let Some(Value::Batch(batch)) = self.votes.get(&entry.cx.slot()) else {
             return entry.cx.slot() <= self.committed;
         };
+
+        // The payloads of steps and of founding entries have no id.
+        if let Some(step) = migration_step::decode(batch) {
+            return entry.id == format!("{STEP}{}", step.rows);
+        }
         for command in batch.commands() {
-            // That entry's payload has no id.
             let is_founding = command.kind == founding::ENTRY && entry.id == FOUNDING;
             if is_founding || command.payload.windows(id.len()).any(|bytes| bytes == id) {
                 return true;

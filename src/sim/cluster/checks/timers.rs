@@ -1,7 +1,7 @@
 //! Checks that a timer's command meets the state that named it. Rule W1.
 //!
-//! The exception is a recovery, which may keep a slot and lose the one before it. Like the record of
-//! the histories, these records are local to the run's thread.
+//! The exceptions are a recovery, and an order that gives up an answer. Both may keep a slot and lose
+//! an earlier one. Like the record of the histories, these records are local to the run's thread.
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
@@ -21,7 +21,7 @@ thread_local! {
     static EXCUSED_COMMANDS: RefCell<BTreeMap<(Slot, SystemTime), Vec<u8>>> = RefCell::default();
 }
 
-/// Call it before a recovery that may lose the predecessors of these slots.
+/// Call it before a recovery or an order that may lose the predecessors of these slots.
 pub(crate) fn excuse(slots: impl Iterator<Item = Slot>) {
     EXCUSED_SLOTS.with_borrow_mut(|excused| excused.extend(slots));
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
@@ -101,6 +101,13 @@ impl Site {
         let is_faulty = |other: &&Node| other.id() != Some(id) && other.build() == Build::Faulty;
         let cluster = node.cluster().filter(|_| self.wanted().iter().any(is_faulty));
         self.history.borrow_mut().may_skip_answered.extend(cluster);
+
+        // That member may have proposed the command of a timer that a skipped command had set.
+        let main = node.with_host(|host| Some(host.parts.state.node()?.shared())).flatten();
+        if let Some(shared) = main.filter(|_| cluster.is_some()) {
+            let committed = shared.published(|published| published.status.committed);
+            timers::excuse((shared.applied().next().number()..=committed.number()).map(Slot::new));
+        }
     }
 
     pub(crate) async fn change(&self, node: &Node, change: ChangeRequest) -> bool {

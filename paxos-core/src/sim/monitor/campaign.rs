@@ -59,6 +59,10 @@ impl Page {
     fn covers(&self, slot: u64) -> bool {
         slot >= self.first.max(self.committed + 1) && self.through.is_none_or(|t| slot <= t)
     }
+
+    fn is_copy_of(&self, other: &Self) -> bool {
+        (self.first, self.through) == (other.first, other.through)
+    }
 }
 
 /// All promise pages that one acceptor sent to a candidate.
@@ -82,6 +86,22 @@ impl Promiser {
 
     pub(super) fn committed(&self) -> u64 {
         self.pages.iter().map(|page| page.committed).max().unwrap_or(0)
+    }
+
+    /// Returns the shortest prefix that the candidate may have counted. It counts one copy of each
+    /// page (Q2): a deferred one, or else the first that was not deferred.
+    fn least_committed(&self) -> u64 {
+        let least_of_copies = |page: &Page| {
+            let mut least = u64::MAX;
+            for copy in self.pages.iter().filter(|copy| copy.is_copy_of(page)) {
+                least = least.min(copy.committed);
+                if copy.heard {
+                    break;
+                }
+            }
+            least
+        };
+        self.pages.iter().map(least_of_copies).max().unwrap_or(0)
     }
 
     fn add(&mut self, page: Page) {
@@ -212,8 +232,8 @@ impl Campaign {
         }
 
         // The same holds for a page that is repeated before the promise is complete.
-        let same = |known: &Page| (known.first, known.through) == (page.first, page.through);
-        let is_repeated = promiser.is_heard() && promiser.pages.iter().any(same);
+        let is_repeated =
+            promiser.is_heard() && promiser.pages.iter().any(|known| known.is_copy_of(&page));
         let committed =
             if is_repeated { page.committed.min(promiser.committed()) } else { page.committed };
         promiser.add(Page { committed, ..page });
@@ -250,7 +270,7 @@ impl Campaign {
         let mut set = Set::default();
         for (acceptor, promiser) in &self.promisers {
             let named = promiser.reports.keys().last().copied().unwrap_or(0);
-            let told = PromiseSummary { committed: promiser.committed(), named };
+            let told = PromiseSummary { committed: promiser.least_committed(), named };
             let fits = wanted(&told);
             if promiser.is_complete(slot) && fits {
                 set.insert(*acceptor);

@@ -106,6 +106,37 @@ fn p3_nothing_is_proposed_below_a_reported_prefix() {
     not_instead(&run, &first, below, Rule::P3, Invariant::S8);
 }
 
+/// Found by seed 105059995 at depth `core`.
+#[test]
+fn p3_candidate_may_count_either_copy_of_a_deferred_promise() {
+    let recorded = Event::LifeDurable { at: R2, peer: R1, life: life(R1, 1) };
+    let proposal_after = |prefixes: [u64; 2]| {
+        let mut run = start(&[R0, R1, R2]);
+        run.retain(|step| *step != recorded);
+        run.extend(elected(B1, R1, 0, &[]));
+        run.extend(voted_for(B1, R1, 0, 1, &[A]));
+        run.extend([vote(R0, 1, B1, A), committed(R0, 1)]);
+
+        run.push(promised(R2, B2));
+        run.extend(passed(R2, R1, prepare(B2)));
+        run.push(promised(R1, B2));
+        let copies =
+            [promise(B2, 0, 1, None, const { &[voted(1, B1, A)] }), promise(B2, 1, 1, None, &[])];
+        run.push(left(R1, R2, copies[0]));
+        run.extend(passed(R0, R1, commit(B1, 1)));
+        run.extend([committed(R1, 1), left(R1, R2, copies[1])]);
+
+        run.extend(prefixes.map(|prefix| delivered(R1, R2, copies[prefix as usize])));
+        run.extend([recorded, Event::BecameLeader { at: R2, ballot: B2 }]);
+        run.push(left(R2, R1, accept(B2, 0, 1, &[A])));
+        run
+    };
+
+    accepts(&proposal_after([0, 1]));
+    accepts(&proposal_after([1, 0]));
+    rejects(&proposal_after([1, 1]), Rule::P3, Invariant::S8);
+}
+
 #[test]
 fn p4_new_commands_go_above_all_reported_slots() {
     let run = second_reign();

@@ -159,11 +159,14 @@ fn report_need(state: &State, need: Option<&Problem>) {
     }
 }
 
-fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
+fn addresses_of_down_members(state: &State, view: &View) -> BTreeSet<String> {
     let up = state.up_members();
     let down = view.membership.members().filter(|member| !up.contains(&member.id));
-    let mut missing: BTreeSet<_> =
-        down.flat_map(|member| &member.addresses).map(|address| canonical(address)).collect();
+    down.flat_map(|member| &member.addresses).map(|address| canonical(address)).collect()
+}
+
+fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
+    let mut missing = addresses_of_down_members(state, view);
 
     // While a member is missing, it may have exchanged addresses with this one.
     let may_have_moved = |peer: &String| !missing.is_empty() && view.own_address() == Some(peer);
@@ -208,7 +211,9 @@ async fn examine(
             return CONTESTED_INTERVAL;
         }
         let is_alias = state.up_members().contains(&their_view.replica) && !own.is_copy_of(node);
-        return if is_alias { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
+        // The name of a missing member may be corrected at any time.
+        let is_awaited = addresses_of_down_members(state, view).contains(&canonical(address));
+        return if is_alias && !is_awaited { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
     }
     if own.is_unrelated_to(node) {
         return ANSWERED_INTERVAL;

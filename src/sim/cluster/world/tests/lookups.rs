@@ -107,3 +107,26 @@ fn empty_node_that_lists_only_itself_is_reached_under_a_changed_address() {
         assert_eq!(cluster.run(empty.count()), Ok(1), "it has founded a cluster");
     }
 }
+
+/// Found by seed 105500918 at depth `cluster`, on disk.
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn second_cluster_is_noticed_soon_after_a_name_stops_leading_to_a_member() {
+    let cluster = found(Lookups::default());
+    let [a, _, _, d] = &cluster.machines[..] else { panic!("there are four machines") };
+    let mut alone = named_settings(d);
+    alone.peers = vec!["d:7000".to_owned()];
+    let other = cluster.run(Member::start(d, alone));
+    cluster.run(other.ready());
+
+    // The name of a member that is down leads to a running one, and then to the other cluster.
+    cluster.world.set_name("c", &[a.address()]);
+    cluster.members[2].process.kill();
+    cluster.world.run_for(10 * SECOND).unwrap();
+    cluster.world.set_name("c", &[d.address()]);
+    cluster.world.run_for(7 * SECOND).unwrap();
+
+    for member in &cluster.members[..2] {
+        assert!(member.problem("other_cluster").is_some());
+    }
+}

@@ -95,8 +95,12 @@ impl HostChange<'_> {
         let Some(host) = destinations.find(|id| self.drops(**id) && !census.is_up(**id)) else {
             return Err(GroupError::Refused(reason));
         };
+
+        // The move needs another destination, and the lost host's address stays taken until then.
+        let has_room = catalog.check_room_without(&BTreeSet::from([*host])).is_ok();
+        let first_step = if has_room { "" } else { "add a host at a new address, and " };
         Err(GroupError::Refused(format!(
-            "{reason}. A group is moving to {host}; if that has lost its directory, run \
+            "{reason}. A group is moving to {host}; if that has lost its directory, {first_step}run \
              `paxosctl decommission --replica {} DIR`",
             host.number()
         )))

@@ -8,7 +8,7 @@ use super::groups::all_moved_to;
 use super::support::groups::{add, create, group, kinds, settled, total};
 use super::*;
 use crate::low_level::node::control::reconfigure;
-use crate::service::{HostService, Opener};
+use crate::service::{HostService, Kinds, Opener};
 
 /// Changes group 0 on whichever host leads it, and waits until the first one knows the result.
 async fn change_hosts(hosts: &[HostService], change: Change) {
@@ -132,6 +132,48 @@ fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
         remove(&a, ids[2]).await;
 
         all_moved_to(&a, &[ids[0], ids[1], ids[4]].map(ReplicaId::number)).await;
+        assert_eq!(total(&spare, 1).await, 11);
+    });
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn lost_destination_of_a_move_is_replaced_as_its_refusal_says() {
+    simulate(async {
+        let site = Site::new().await;
+        let start = async |host, kinds| {
+            let mut settings = site.listing(host, &[0]);
+            settings.group_replicas = 2;
+            settings.observer = host != 0;
+            Opener::new(settings).kinds(kinds).host().await.unwrap()
+        };
+        let a = start(0, kinds()).await;
+        timeout(PATIENCE, a.ready()).await.unwrap().unwrap();
+        create(&a, [1], "sum").await;
+        add(&a, 1, 10).await;
+
+        // This host cannot run the group, so the move to it does not end.
+        let destination = start(1, Kinds::new()).await;
+        let is_moving = async || (a.placement(group(1))?.target.len() == 2).then_some(());
+        eventually("the move", is_moving).await;
+        let lost = eventually("its id", async || destination.id()).await;
+        destination.shutdown().await.unwrap();
+        fs::remove_dir_all(site.dir(1)).unwrap();
+
+        let empty = start(1, kinds()).await;
+        let advice = "add a host at a new address, and run `paxosctl decommission --replica 2 DIR`";
+        let advises = async || empty.health().to_string().contains(advice).then_some(());
+        eventually("the advice", advises).await;
+
+        let spare = start(2, kinds()).await;
+        timeout(PATIENCE, spare.ready()).await.unwrap().unwrap();
+        let decommission = async || {
+            drop(a.decommission(&[lost]).await);
+            (!a.hosts()?.contains(lost)).then_some(())
+        };
+        eventually("the decommission", decommission).await;
+
+        timeout(PATIENCE, empty.ready()).await.unwrap().unwrap();
         assert_eq!(total(&spare, 1).await, 11);
     });
 }

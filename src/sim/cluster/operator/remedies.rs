@@ -40,7 +40,7 @@ pub(super) enum Remedy {
     /// Start the nodes of all other clusters than the chosen one with empty directories.
     AbandonOthers,
     RemoveMissing,
-    /// Run the `decommission` command in the text.
+    /// Run the `decommission` command in the text, or add the host that it needs.
     Decommission,
     RepeatRestore,
     RepeatRecovery,

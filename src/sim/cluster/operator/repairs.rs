@@ -246,6 +246,11 @@ impl<'a> Repairs<'a> {
     }
 
     async fn decommission(&mut self, text: &str) -> bool {
+        if text.contains("add a host at a new address") {
+            let added = self.site.provision(Role::Unlisted);
+            return added.inspect(|node| self.site.start(node)).is_some();
+        }
+
         let hosts = Vec::from_iter(host_to_decommission(text));
         let request = Request::Decommission { hosts, step: DecommissionStep::Start };
         self.site.ask(self.site.contact(&mut self.rng), request).await.is_ok()

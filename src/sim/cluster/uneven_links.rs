@@ -128,7 +128,7 @@ fn roles_in(site: &Site, group: GroupId) -> Option<(&Node, Voters)> {
     Some((leader, Voters { running, majority: ids.len() / 2 + 1 }))
 }
 
-/// What is timed. A read needs a round trip to a quorum, as a command does.
+/// What is timed.
 #[derive(Clone, Copy)]
 enum Requests {
     Workload,
@@ -184,7 +184,11 @@ async fn time_commits(
     rng: &mut Rng,
 ) -> Result<(), String> {
     let (leader, voters) = roles_in(site, group).ok_or("no node leads")?;
-    let limit = round_trips.commit_limit(&voters).ok_or("no quorum runs")?;
+    let limit = match requests {
+        Requests::Workload => round_trips.commit_limit(&voters),
+        Requests::Reads => round_trips.read_limit(leader.index, &voters),
+    };
+    let limit = limit.ok_or("no quorum runs")?;
 
     let mut times = Vec::new();
     for _ in 0..SAMPLES {

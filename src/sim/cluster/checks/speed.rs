@@ -49,11 +49,24 @@ impl RoundTrips {
         times.get(voters.majority - 1).copied()
     }
 
+    fn best_quorum(&self, voters: &Voters) -> Option<Duration> {
+        voters.running.iter().filter_map(|voter| self.quorum_of(*voter, voters)).min()
+    }
+
     /// Returns the longest that a commit may take at the leader, if a quorum runs.
     pub(crate) fn commit_limit(&self, voters: &Voters) -> Option<Duration> {
-        let best =
-            voters.running.iter().filter_map(|voter| self.quorum_of(*voter, voters)).min()?;
-        Some(best * 2 + COMMIT_MARGIN)
+        Some(self.best_quorum(voters)? * 2 + COMMIT_MARGIN)
+    }
+
+    /// Returns the longest that a read may take at the leader, if a quorum runs. A read waits for
+    /// the round that is under way, and then for its own (R2). Only a leader that is not distant
+    /// (E18) is allowed its own round trips.
+    pub(crate) fn read_limit(&self, leader: usize, voters: &Voters) -> Option<Duration> {
+        let own = self.quorum_of(leader, voters)?;
+        let best = self.best_quorum(voters)?;
+        let is_distant = own > best * 3 / 2 + FAST_ROUND_TRIP;
+        let round_trip = if is_distant { best } else { own };
+        Some(round_trip * 2 + COMMIT_MARGIN)
     }
 
     /// Returns the longest time from the leader's failure to the next commit, if a quorum survives.
@@ -121,5 +134,20 @@ mod tests {
         assert_eq!(round_trips.failover_limit(1, &voters(3)), Some(18 * SECOND + FAILOVER_MARGIN));
         assert_eq!(round_trips.failover_limit(1, &voters(2)), None);
         assert_eq!(round_trips.failover_limit(0, &voters(1)), None);
+    }
+
+    /// Found by seed 105500989 at depth `cluster`, on disk.
+    #[test]
+    fn reads_are_allowed_the_round_trips_of_a_leader_that_is_not_distant() {
+        let limit_at = |own| {
+            let mut round_trips = RoundTrips::default();
+            round_trips.raise(0, 1, 2 * SECOND);
+            round_trips.raise(0, 2, own);
+            round_trips.raise(1, 2, own);
+            round_trips.read_limit(2, &voters(3))
+        };
+
+        assert_eq!(limit_at(3 * SECOND), Some(6 * SECOND + COMMIT_MARGIN));
+        assert_eq!(limit_at(3 * SECOND + SECOND / 10), Some(4 * SECOND + COMMIT_MARGIN));
     }
 }

@@ -22,6 +22,7 @@ impl Release {
     pub(crate) const FIRST: Self = Self(0);
     pub(crate) const MOVES: Self = Self(1);
     pub(crate) const RETIRES_MOVE: Self = Self(2);
+    #[cfg(feature = "tables")]
     pub(crate) const SUMS: Self = Self(3);
     pub(crate) const RETIRES_SUM: Self = Self(4);
 

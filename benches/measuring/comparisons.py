@@ -6,7 +6,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 
-from .nodes import LARGE, LARGE_COLUMNS, LARGE_ENTRIES, client_names, large_row
+from .nodes import LARGE, LARGE_COLUMNS, LARGE_ENTRIES, client_names
 from .programs import COLUMNS, Build, find, run
 from .tables import ROOT, Table
 
@@ -74,7 +74,6 @@ def large_etcd(build: Build) -> Iterator[Table]:
 
 
 def large_hiqlite(build: Build) -> Iterator[Table]:
-    yield large_row(build, "--state tables", "Tables")
     if build.is_baseline:
         return
 

@@ -19,20 +19,14 @@ def client_names(counts: list[int]) -> list[str]:
 def large(build: Build) -> Iterator[Table]:
     for arguments, name in [
         ("--clients 1024", "`App`, 1,024 clients"),
-        ("--clients 1", "`App`, 1 client"),
-        ("--reads 100", "`App`, 1,024 clients, linearizable reads"),
         ("--rate 2000", "`App`, 2,000 a second"),
         ("--rate 2000 --state rpds", "`App` that forks an rpds map, 2,000 a second"),
         ("--rate 2000 --fork", "`App` that forks 4,096 shared maps, 2,000 a second"),
         ("--state tables", "Tables, 1,024 clients"),
         ("--state tables --rate 2000", "Tables, 2,000 a second"),
     ]:
-        yield large_row(build, arguments, name)
-
-
-def large_row(build: Build, arguments: str, name: str) -> Table:
-    columns = [*LARGE_COLUMNS, "Failed"]
-    return build.rows(f"--app record {LARGE} {arguments}", [name], columns, build.minute())
+        columns = [*LARGE_COLUMNS, "Failed"]
+        yield build.rows(f"--app record {LARGE} {arguments}", [name], columns, build.minute())
 
 
 def app(build: Build) -> Iterator[Table]:

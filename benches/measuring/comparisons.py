@@ -95,7 +95,10 @@ def hiqlite_rows(build: Build, load: str, names: list[str], length: int = 1) -> 
         arguments = f"{load} --payload 256 --seconds {build.seconds * length}".split()
         arguments += ["--dir", f"{scratch}/nodes"]
         output = run(find(build.hiqlite), *arguments, timeout=build.timeout(length))
-    return dict(zip(names, json.loads(output)["rows"], strict=True))
+
+    # hiqlite prints its progress when a follower installs a snapshot.
+    report = re.sub(r"Database restore remaining: \d+\n", "", output)
+    return dict(zip(names, json.loads(report)["rows"], strict=True))
 
 
 def lookups(build: Build) -> Iterator[Table]:

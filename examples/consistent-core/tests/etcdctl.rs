@@ -306,6 +306,9 @@ fn etcdctl_output_matches_etcd() {
 fn lock_is_exclusive_under_faults() {
     const CONTENDERS: usize = 4;
     const EACH: usize = 50;
+    // A client that a fault interrupts can leave its key behind until its lease expires. Each leader
+    // change restarts the lease's timer, so the other clients wait until the faults end.
+    const FAULTS_MAX: usize = 20;
     let mut cluster = Cluster::start();
     let held = cluster.members.root().join("held");
     let alone = cluster.members.root().join("alone");
@@ -335,7 +338,7 @@ fn lock_is_exclusive_under_faults() {
         })
         .collect();
     let mut faults = 0;
-    while !contenders.iter().all(thread::JoinHandle::is_finished) {
+    while faults < FAULTS_MAX && !contenders.iter().all(thread::JoinHandle::is_finished) {
         let leader = cluster.await_leader();
         if faults % 2 == 0 {
             cluster.members.kill(leader);

@@ -313,7 +313,10 @@ mod tests {
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
     fn host_that_loses_its_directory_while_a_group_moves_to_it_is_decommissioned() {
-        let arguments = ClusterArguments::default();
+        // With these kinds, the seed draws other steps.
+        let without = vec![Action::NextRelease, Action::BadLookups];
+        let arguments = ClusterArguments { without, ..ClusterArguments::default() };
+
         let outcome = arguments.simulation().run_seed(150_000_365, &arguments.options());
         assert!(outcome.broken.is_none(), "{outcome}");
         let remedies = &outcome.coverage.remedies;

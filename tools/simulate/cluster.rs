@@ -313,7 +313,7 @@ mod tests {
     #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
     fn host_that_loses_its_directory_while_a_group_moves_to_it_is_decommissioned() {
-        // With these kinds, the seed draws other steps.
+        // These kinds would change the steps that the seed draws.
         let without = vec![Action::NextRelease, Action::BadLookups];
         let arguments = ClusterArguments { without, ..ClusterArguments::default() };
 

@@ -28,23 +28,23 @@ use crate::loads::{Kind, Load};
 /// Each load, with its clients and their requests, and its limits on instructions and allocations.
 /// The limits are per request, over all nodes and clients.
 ///
-/// The limits are for x86-64 and the gate's build. That build does not optimise tokio, redb and the
+/// The limits are for x86-64 and the gate's build. That build does not optimise tokio, redb and most
 /// other dependencies, so a release build counts far fewer instructions. Each limit is up to 5 % above
 /// the count, and those on allocations are rounded up. Lower a limit after an optimisation.
 const LIMITS: [(Load, Counts); 7] = [
-    limit(Kind::Bare, 1, 2000, 114_800, 46),
+    limit(Kind::Bare, 1, 2000, 111_000, 46),
     limit(Kind::Bare, 1024, 40, 7900, 2),
     limit(Kind::Vector, 1, 200, 252_000, 8),
-    limit(Kind::Open, 256, 32, 37_900, 9),
-    limit(Kind::Remote, 256, 32, 97_800, 20),
-    limit(Kind::Tables, 256, 32, 114_000, 35),
-    limit(Kind::Lookups, 256, 48, 15_500, 6),
+    limit(Kind::Open, 256, 32, 34_700, 9),
+    limit(Kind::Remote, 256, 32, 83_700, 10),
+    limit(Kind::Tables, 256, 32, 100_500, 12),
+    limit(Kind::Lookups, 256, 48, 15_400, 6),
 ];
 
 /// The limits on the allocations for a write of a record. With scattered keys, redb also allocates
 /// each page that it reads or writes.
 const RECORD_LIMITS: [(Kind, u64); 3] =
-    [(Kind::Records, 20), (Kind::Rows, 35), (Kind::Scattered, 57)];
+    [(Kind::Records, 19), (Kind::Rows, 35), (Kind::Scattered, 57)];
 
 const fn limit(
     kind: Kind,

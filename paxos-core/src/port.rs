@@ -320,6 +320,19 @@ pub trait SnapshotStore: Send {
     /// read them to the end.
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError>;
 
+    /// Like [`SnapshotStore::remove_below`], but may keep the snapshot of the slot `spared`.
+    ///
+    /// The default keeps none. A node can then not go back past its interim snapshots, to replay
+    /// their commands with other code.
+    fn remove_below_except(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        _spared: Option<Slot>,
+    ) -> Result<(), StorageError> {
+        self.remove_below(group, slot)
+    }
+
     /// Durably and atomically replaces the group's note: at most [`NOTE_BYTES_MAX`] opaque bytes in
     /// which the node keeps the history digests of its snapshots.
     ///

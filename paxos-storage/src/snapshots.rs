@@ -254,11 +254,21 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
     }
 
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
+        self.remove_below_except(group, slot, None)
+    }
+
+    fn remove_below_except(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        spared: Option<Slot>,
+    ) -> Result<(), StorageError> {
         let kept = &mut *self.kept();
         let own = kept.group_state(group)?;
         let newest = own.finished.last().map_or(Slot::ZERO, |manifest| manifest.meta.slot);
         let through = slot.min(newest);
-        own.finished.retain(|manifest| manifest.meta.slot >= through);
+        let stays = |slot| slot >= through || Some(slot) == spared;
+        own.finished.retain(|manifest| stays(manifest.meta.slot));
         own.damaged.retain(|at| at.slot >= through);
         kept.clear()
     }

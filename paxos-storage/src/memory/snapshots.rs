@@ -142,9 +142,18 @@ impl SnapshotStore for MemorySnapshots {
     }
 
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
+        self.remove_below_except(group, slot, None)
+    }
+
+    fn remove_below_except(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        spared: Option<Slot>,
+    ) -> Result<(), StorageError> {
         let kept = &mut *self.running(group)?;
         let through = slot.min(kept.newest().map_or(Slot::ZERO, |meta| meta.slot));
-        kept.finished.retain(|(meta, _)| meta.slot >= through);
+        kept.finished.retain(|(meta, _)| meta.slot >= through || Some(meta.slot) == spared);
         Ok(())
     }
 

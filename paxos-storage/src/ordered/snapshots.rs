@@ -116,10 +116,19 @@ impl SnapshotStore for Snapshots {
     }
 
     fn remove_below(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
+        self.remove_below_except(group, slot, None)
+    }
+
+    fn remove_below_except(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        spared: Option<Slot>,
+    ) -> Result<(), StorageError> {
         let log = &mut *self.lock(group)?;
         let kept = log.images.list(group).last().map_or(Slot::ZERO, |newest| newest.slot.min(slot));
         log.images.discard(group, &mut log.records, |image| {
-            image.finished().is_some_and(|meta| meta.slot < kept)
+            image.finished().is_some_and(|meta| meta.slot < kept && Some(meta.slot) != spared)
         });
         log.commit()
     }

@@ -468,12 +468,12 @@ fn named(rule: &str, voters: u16) -> QuorumRule {
     }
 }
 
-/// Checks the failure tolerance tables in the module documentation and in docs/protocol.md.
+/// Checks the failure tolerance tables in the module documentation and in docs/protocol/paxos.md.
 #[test]
 fn documented_tolerance_tables_match_the_code() {
-    for (document, least) in
-        [(include_str!("../../src/quorum.rs"), 15), (include_str!("../../../docs/protocol.md"), 6)]
-    {
+    let module = include_str!("../../src/quorum.rs");
+    let page = include_str!("../../../docs/protocol/paxos.md");
+    for (document, least) in [(module, 15), (page, 6)] {
         let heading = "any failures that prepare survives";
         let lines = document.lines().map(|line| line.trim_start_matches("//!").trim());
         let rows: Vec<&str> = lines

@@ -35,7 +35,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.name }}."
-          runbook_url: docs/releases.md#state-comparison-and-repair
+          runbook_url: docs/state-comparison.md#state-comparison-and-repair
 
       - alert: PaxosHistoryConflict
         expr: paxos_problem{name="history_conflict"}

@@ -1,5 +1,5 @@
-//! Checks the promises of docs/releases.md on the library's own rules for audits and panics, in
-//! every world within the bounds and in random walks.
+//! Checks the promises of docs/state-comparison.md on the library's own rules for audits and
+//! panics, in every world within the bounds and in random walks.
 //! `cargo run --release -p audit-model [PART]` runs all parts, or one.
 
 #![allow(clippy::print_stdout, reason = "a tool prints")]

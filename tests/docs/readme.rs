@@ -18,5 +18,9 @@ fn readme_matches_the_counter_example() {
         readme[first..].starts_with("```rust\n"),
         "the README's first code block must be the counter example"
     );
-    assert_eq!(first_block(&readme, "rust"), read("examples/counter.rs"));
+
+    // Only this workspace's lints need the attribute.
+    let example = read("examples/counter.rs");
+    let lines = example.split_inclusive('\n').filter(|line| !line.starts_with("#[allow(clippy::"));
+    assert_eq!(first_block(&readme, "rust"), lines.collect::<String>());
 }

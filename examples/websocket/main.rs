@@ -22,6 +22,8 @@
 
 mod bench;
 mod carrier;
+#[path = "../adapter_scenario/measure.rs"]
+mod measure;
 
 use std::error::Error;
 use std::process::ExitCode;

@@ -1,0 +1,151 @@
+//! The application: a replicated set of numbers, with its gRPC service and a client.
+//!
+//! The service is written out, so that the build needs no `protoc`. It is:
+//!
+//! ```proto
+//! service Numbers {
+//!   rpc Insert(google.protobuf.UInt64Value) returns (google.protobuf.Empty);
+//!   rpc List(google.protobuf.Empty) returns (NumberList);
+//! }
+//! message NumberList { repeated uint64 numbers = 1; }
+//! ```
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::error::Error;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use http::uri::PathAndQuery;
+use paxos::{AppNode, ClientError};
+use tokio::sync::RwLock;
+use tonic::body::Body;
+use tonic::server::{Grpc, NamedService};
+use tonic::transport::Endpoint;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
+
+const INSERT: &str = "/Numbers/Insert";
+const LIST: &str = "/Numbers/List";
+
+/// A set, so that a write with an unknown outcome can be repeated.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Numbers(BTreeSet<u64>);
+
+impl paxos::App for Numbers {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, _: &paxos::Context, number: u64) {
+        self.0.insert(number);
+    }
+}
+
+#[derive(prost::Message)]
+struct NumberList {
+    #[prost(uint64, repeated, tag = "1")]
+    numbers: Vec<u64>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Api {
+    node: AppNode<Numbers>,
+    /// Each request holds this lock for reading.
+    is_open: Arc<RwLock<bool>>,
+}
+
+impl Api {
+    pub(crate) fn new(node: AppNode<Numbers>) -> Self {
+        Self { node, is_open: Arc::new(RwLock::new(true)) }
+    }
+
+    /// Waits for the requests in progress, and refuses later ones.
+    pub(crate) async fn close(&self) {
+        *self.is_open.write().await = false;
+    }
+
+    async fn answer(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let is_open = self.is_open.read().await;
+        if !*is_open {
+            return Status::unavailable("the node is stopping").into_http();
+        }
+
+        match request.uri().path() {
+            INSERT => {
+                let insert = service_fn(|call| self.insert(call));
+                Grpc::new(ProstCodec::new()).unary(insert, request).await
+            }
+            LIST => {
+                let list = service_fn(|_: Request<()>| self.list());
+                Grpc::new(ProstCodec::new()).unary(list, request).await
+            }
+            _ => Status::unimplemented("the methods are Insert and List").into_http(),
+        }
+    }
+
+    async fn insert(&self, call: Request<u64>) -> Result<Response<()>, Status> {
+        reply(self.node.execute(call.into_inner()).await)
+    }
+
+    async fn list(&self) -> Result<Response<NumberList>, Status> {
+        let list = |set: &Numbers| NumberList { numbers: set.0.iter().copied().collect() };
+        reply(self.node.read(list).await)
+    }
+}
+
+/// Answers `UNAVAILABLE` only if nothing was applied.
+fn reply<T>(outcome: Result<T, ClientError>) -> Result<Response<T>, Status> {
+    outcome.map(Response::new).map_err(|error| {
+        if error.is_retryable() {
+            Status::unavailable(error.to_string())
+        } else {
+            Status::unknown(error.to_string())
+        }
+    })
+}
+
+impl NamedService for Api {
+    const NAME: &str = "Numbers";
+}
+
+impl tower::Service<http::Request<Body>> for Api {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let api = self.clone();
+        Box::pin(async move { Ok(api.answer(request).await) })
+    }
+}
+
+type Outcome<T> = Result<T, Box<dyn Error>>;
+
+/// Calls `Insert` on the server at `address`.
+pub(crate) async fn insert(address: &str, number: u64) -> Outcome<()> {
+    call(address, INSERT, number).await
+}
+
+/// Calls `List` on the server at `address`.
+pub(crate) async fn list(address: &str) -> Outcome<Vec<u64>> {
+    Ok(call::<(), NumberList>(address, LIST, ()).await?.numbers)
+}
+
+async fn call<M, R>(address: &str, method: &'static str, message: M) -> Outcome<R>
+where
+    M: prost::Message + 'static,
+    R: prost::Message + Default + 'static,
+{
+    let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await?;
+
+    let method = PathAndQuery::from_static(method);
+    Ok(client.unary(Request::new(message), method, ProstCodec::new()).await?.into_inner())
+}

@@ -1,0 +1,123 @@
+//! Switches a cluster from QUIC to the carrier and back, by the manual's steps, in a network
+//! namespace of its own.
+
+use std::env;
+use std::net::UdpSocket;
+use std::path::PathBuf;
+
+use testkit::{PATIENCE, Servers, find_program, in_child_process, retry_within};
+
+use super::{Writers, node_command};
+
+const WITH_CARRIER: &str = "grpc serve";
+const WITHOUT_CARRIER: &str = "grpc serve --no-carrier";
+const UDP_RULE: &str = "pref 1 ipproto udp prohibit";
+
+/// Returns the directory of this build's programs.
+fn profile() -> PathBuf {
+    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+}
+
+/// Returns true inside the namespace. Outside, runs the current test in it and returns false.
+fn in_namespace() -> bool {
+    // The child's environment is cleared, and cargo needs the user's.
+    if env::var_os("CARGO").is_some() {
+        // With an example, cargo selects the tests' features, and builds no library again.
+        let mut cargo = testkit::cargo_build(&profile());
+        cargo.args(["--workspace", "--bin", "paxosctl", "--example", "grpc"]);
+        assert!(cargo.status().unwrap().success());
+    }
+    if !in_child_process(&["unshare", "--map-root-user", "--net"]) {
+        return false;
+    }
+
+    // The rule for local addresses comes first, and would hide any other.
+    ip("link set lo up");
+    ip("rule add pref 2 lookup local");
+    ip("rule delete pref 0");
+    true
+}
+
+fn ip(arguments: &str) {
+    let mut ip = testkit::command(find_program("IP", &["ip"]));
+    assert!(ip.args(arguments.split(' ')).status().unwrap().success(), "ip {arguments}");
+}
+
+fn can_send_udp() -> bool {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.send_to(&[0], socket.local_addr().unwrap()).is_ok()
+}
+
+struct Cluster {
+    nodes: Servers,
+    addresses: [String; 3],
+    writers: Writers,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let nodes = Servers::new(0..3);
+        let addresses = [0, 1, 2].map(|index| nodes.peer_address(index).to_string());
+        Self { nodes, writers: Writers::start(&addresses), addresses }
+    }
+
+    fn start(&mut self, index: usize, line: &str, transport: Option<&str>) {
+        let mut command = node_command(&self.nodes, index, &self.addresses, line);
+        command.envs(transport.map(|transport| ("PAXOS_TRANSPORT", transport)));
+        self.nodes.start(index, &mut command);
+    }
+
+    /// Repeats `paxosctl` on a node until it succeeds, and its output satisfies `is_done`.
+    fn repeat(&self, index: usize, arguments: &[&str], is_done: impl Fn(&str) -> bool) {
+        let outcome = retry_within(PATIENCE, || {
+            let mut paxosctl = testkit::command(profile().join("paxosctl"));
+            let output = paxosctl.args(arguments).arg(self.nodes.dir(index)).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            if output.status.success() && is_done(&text) { Ok(()) } else { Err(text) }
+        });
+        outcome.unwrap_or_else(|text| panic!("paxosctl {arguments:?} on node {index}: {text}"));
+    }
+
+    /// Restarts one node at a time, and waits until the switch has ended.
+    async fn roll_out(&mut self, line: &str, transport: Option<&str>) {
+        for index in 0..3 {
+            self.repeat(index, &["health", "--can-stop"], |_| true);
+            self.nodes[index].stop();
+            assert!(!self.nodes[index].output().contains("abandoning the requests"));
+            self.start(index, line, transport);
+            self.repeat(index, &["health"], |_| true);
+            self.writers.expect_service(0..3).await;
+        }
+        for index in 0..3 {
+            self.repeat(index, &["health"], |text| !text.contains("transport_mismatch"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs ip, and permission to create namespaces"]
+async fn switch_from_quic_to_grpc_and_back_loses_no_write() {
+    if !in_namespace() {
+        return;
+    }
+    let mut cluster = Cluster::new();
+    (0..3).for_each(|index| cluster.start(index, WITHOUT_CARRIER, None));
+    cluster.writers.expect_service(0..3).await;
+
+    cluster.roll_out(WITH_CARRIER, None).await;
+
+    // The TCP ports are tonic's, so only the carrier remains.
+    ip(&format!("rule add {UDP_RULE}"));
+    assert!(!can_send_udp());
+    cluster.writers.expect_service(0..3).await;
+    cluster.start(0, WITH_CARRIER, None);
+    cluster.writers.expect_service(0..3).await;
+
+    ip(&format!("rule delete {UDP_RULE}"));
+    assert!(can_send_udp());
+
+    // The program keeps the carrier's TCP port, so the way back takes two rounds.
+    cluster.roll_out(WITH_CARRIER, Some("tcp,quic")).await;
+    cluster.roll_out(WITHOUT_CARRIER, Some("quic")).await;
+    cluster.writers.expect_service(0..3).await;
+}

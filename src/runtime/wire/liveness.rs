@@ -145,8 +145,9 @@ impl Liveness {
 
     /// Updates and returns the settled round trip. Call it once per heartbeat interval.
     pub(crate) fn settle(&mut self, traffic_bytes: u64, now: Time) -> Option<LinkTime> {
-        if let Some(sample) = self.sample.take() {
-            self.settled.record(sample, traffic_bytes, now);
+        match self.sample.take() {
+            Some(sample) => self.settled.record(sample, traffic_bytes, now),
+            None => self.settled.miss(),
         }
         self.settled.get()
     }

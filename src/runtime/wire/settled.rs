@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - The figure changes only if the lower quartile of the recent samples stays above it, or the upper
-//!   one below. A few samples therefore neither move it nor keep it from moving.
-//! - It then becomes the nearest of those quartiles, so it never leaves the range of the jitter.
+//! - The figure rises if the link is slower most of the time, however its fast moments are spread, and
+//!   falls if it is faster most of the time. Fewer than [`RUN_SAMPLES`] in a row do not move it.
+//! - It then becomes the median of the recent samples, so it never leaves the range of the jitter.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -13,10 +13,12 @@ use paxos_core::ids::Time;
 
 use crate::base::links::LinkTime;
 
-const RECENT_SAMPLES: usize = 16;
-/// The samples that pass before a quartile shows a change. They count towards a run.
-const LAG_SAMPLES: u32 = 12;
 const RUN_SAMPLES: u32 = 50;
+/// A sample within this and a sixteenth of the figure confirms it. Otherwise half of the jitter would
+/// count as a rise, and a short pause would do the rest.
+const TOLERANCE: Duration = Duration::from_millis(1);
+/// One late sample stands for at most this many heartbeats, so that it alone moves nothing.
+const WEIGHT_MAX: u32 = 20;
 /// A busy host may be filling its own link, as any other leader would. A rise then takes longer.
 const BUSY_RUN_SAMPLES: u32 = 300;
 const BUSY_BYTES_PER_SECOND: u128 = 256 << 10;
@@ -25,23 +27,40 @@ const CALM_RUNS: u32 = 8;
 const DOUBLINGS_MAX: u32 = 12;
 const LARGE_RISE: Duration = Duration::from_millis(10);
 
-/// Consecutive quartiles on one side of the figure.
-#[derive(Clone, Copy, Debug)]
+/// The time since which most samples have been on one side of the figure.
+#[derive(Clone, Copy, Debug, Default)]
 struct Run {
-    is_rise: bool,
-    nearest: Duration,
-    samples: u32,
+    /// The number by which those samples outnumber the others.
+    lead: u32,
     began: Time,
     traffic_bytes: u64,
+}
+
+impl Run {
+    fn count(&mut self, is_on_its_side: bool, traffic_bytes: u64, now: Time) {
+        if self.lead == 0 {
+            *self = Self { lead: 0, began: now, traffic_bytes };
+        }
+        self.lead = if is_on_its_side { self.lead + 1 } else { self.lead.saturating_sub(1) };
+    }
+
+    fn is_busy(&self, traffic_bytes: u64, now: Time) -> bool {
+        let bytes = u128::from(traffic_bytes.saturating_sub(self.traffic_bytes));
+        bytes * 1000 > BUSY_BYTES_PER_SECOND * now.since(self.began).as_millis()
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Settled {
     figure: Option<Duration>,
     recent: Duration,
-    /// The newest last.
+    /// The last [`RUN_SAMPLES`], the newest last.
     samples: VecDeque<Duration>,
-    run: Option<Run>,
+    sampled_at: Time,
+    /// The heartbeat intervals since then that have had no sample.
+    missed: u32,
+    rise: Run,
+    fall: Run,
     doublings: u32,
     calm_samples: u32,
 }
@@ -51,56 +70,66 @@ impl Settled {
         self.figure.map(|settled| LinkTime { settled, recent: self.recent })
     }
 
-    fn quartiles_with(&mut self, sample: Duration) -> (Duration, Duration) {
-        if self.samples.len() == RECENT_SAMPLES {
-            self.samples.pop_front();
-        }
-        self.samples.push_back(sample);
-
-        let mut sorted = [Duration::ZERO; RECENT_SAMPLES];
-        let sorted = &mut sorted[..self.samples.len()];
-        sorted.iter_mut().zip(&self.samples).for_each(|(place, sample)| *place = *sample);
-        sorted.sort_unstable();
-        let outliers = (sorted.len() - 1) / 4;
-        (sorted[outliers], sorted[sorted.len() - 1 - outliers])
+    /// Records a heartbeat interval without a sample.
+    pub(crate) fn miss(&mut self) {
+        self.missed = self.missed.saturating_add(1);
     }
 
     /// `traffic_bytes` counts all that the host has sent and received so far.
     pub(crate) fn record(&mut self, sample: Duration, traffic_bytes: u64, now: Time) {
+        // No echo arrives while a link slows down. Without this, its fast moments would have more
+        // samples than their share of the time.
+        let intervals = core::mem::take(&mut self.missed).saturating_add(1);
+        let interval = now.since(core::mem::replace(&mut self.sampled_at, now)) / intervals;
+        let awaited = sample.as_nanos() / interval.as_nanos().max(1);
+        let weight = awaited.clamp(1, intervals.min(WEIGHT_MAX).into());
+
         self.recent = (self.recent * 7 + sample) / 8;
+        for _ in 0..weight {
+            self.count(sample, traffic_bytes, now);
+        }
+    }
+
+    fn count(&mut self, sample: Duration, traffic_bytes: u64, now: Time) {
         self.calm_samples = self.calm_samples.saturating_add(1);
         if self.calm_samples > (BUSY_RUN_SAMPLES << self.doublings) * CALM_RUNS {
             self.doublings = 0;
         }
+        if self.samples.len() == RUN_SAMPLES as usize {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(sample);
 
-        let (lower, upper) = self.quartiles_with(sample);
-        let is_rise = Some(lower) > self.figure;
-        if !is_rise && Some(upper) >= self.figure {
-            self.run = None;
+        let Some(figure) = self.figure else {
+            if self.samples.len() == RUN_SAMPLES as usize {
+                self.settle();
+            }
+            return;
+        };
+
+        let tolerance = TOLERANCE + figure / 16;
+        self.rise.count(sample > figure + tolerance, traffic_bytes, now);
+        self.fall.count(sample + tolerance < figure, traffic_bytes, now);
+
+        let is_busy = self.rise.is_busy(traffic_bytes, now);
+        let needed = if is_busy { BUSY_RUN_SAMPLES << self.doublings } else { RUN_SAMPLES };
+        if self.rise.lead < needed && self.fall.lead < RUN_SAMPLES {
             return;
         }
 
-        let nearest = if is_rise { lower } else { upper };
-        let samples = self.figure.map_or(0, |_| LAG_SAMPLES);
-        let new = Run { is_rise, nearest, samples, began: now, traffic_bytes };
-        let mut run = self.run.take().filter(|run| run.is_rise == is_rise).unwrap_or(new);
-        run.nearest = if is_rise { run.nearest.min(nearest) } else { run.nearest.max(nearest) };
-        run.samples += 1;
-
-        let bytes = u128::from(traffic_bytes.saturating_sub(run.traffic_bytes));
-        let is_busy = bytes * 1000 > BUSY_BYTES_PER_SECOND * now.since(run.began).as_millis();
-        let busy_rise_from = self.figure.filter(|_| is_rise && is_busy);
-        let needed = busy_rise_from.map_or(RUN_SAMPLES, |_| BUSY_RUN_SAMPLES << self.doublings);
-        if run.samples < needed {
-            self.run = Some(run);
-            return;
-        }
-
-        if busy_rise_from.is_some_and(|figure| run.nearest > figure + LARGE_RISE) {
+        if self.settle() > figure + LARGE_RISE && is_busy {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
             self.calm_samples = 0;
         }
-        self.figure = Some(run.nearest);
+    }
+
+    /// Makes the median of the samples the figure, and returns it.
+    fn settle(&mut self) -> Duration {
+        let mut sorted = Vec::from(self.samples.clone());
+        sorted.sort_unstable();
+        self.rise.lead = 0;
+        self.fall.lead = 0;
+        *self.figure.insert(sorted[sorted.len() / 2])
     }
 }
 
@@ -125,14 +154,19 @@ mod tests {
             self.settled.get().map(|time| time.settled.as_millis() as u64)
         }
 
+        fn miss(&mut self) {
+            self.now = self.now.after(Duration::from_millis(100));
+            self.settled.miss();
+        }
+
         fn samples_to_reach(&mut self, millis: u64) -> usize {
             (1..10_000).find(|_| self.record(millis) == Some(millis)).expect("it settles")
         }
     }
 
     /// **E17** A host lists its working links in its heartbeats, each with its *settled* round trip.
-    /// That changes only after 50 samples, of which over three quarters are higher throughout, or lower. It becomes
-    /// the nearest such quartile. While the host is busy, a rise needs 300, and twice as many each time.
+    /// That changes when the clearly higher samples have outnumbered the others by 50, or the clearly lower ones have.
+    /// It becomes the median of the last 50. While the host is busy, a rise needs 300, and twice as many each time.
     #[test]
     fn e17_delay_that_comes_with_load_is_believed_ever_later() {
         let changes = [1, 900, 1, 900, 1, 900, 1];
@@ -149,20 +183,46 @@ mod tests {
         assert_eq!(busy.samples_to_reach(900), 300);
     }
 
-    #[test]
-    fn pause_of_four_seconds_changes_nothing() {
-        let mut link = Sampled::default();
+    /// Returns the figures of a link that is slow for `slow` samples of each `period`.
+    fn figures(mut link: Sampled, slow: u64, period: u64) -> Vec<Option<u64>> {
         link.samples_to_reach(5);
-        for sample in 0..1000 {
-            assert_eq!(link.record(if sample % 60 < 40 { 3000 } else { 5 }), Some(5));
+        let millis = |sample| if sample % period < slow { 300 } else { 5 };
+        (0..4000).map(|sample| link.record(millis(sample))).collect()
+    }
+
+    #[test]
+    fn link_counts_as_slow_exactly_if_it_is_slow_most_of_the_time() {
+        for period in 2..=80 {
+            for slow in 0..=period {
+                let figures = figures(Sampled::default(), slow, period);
+                if slow * 2 <= period {
+                    assert!(figures.iter().all(|it| *it == Some(5)), "{slow} of {period}");
+                } else if slow * 20 >= period * 11 {
+                    assert!(figures[500..].iter().all(|it| *it == Some(300)), "{slow} of {period}");
+                }
+            }
         }
     }
 
     #[test]
-    fn occasional_fast_samples_do_not_hide_a_slow_link() {
-        let mut link = Sampled::default();
-        link.samples_to_reach(5);
-        let figures = (0..60).map(|sample| link.record(if sample % 8 == 0 { 5 } else { 300 }));
-        assert_eq!(figures.last(), Some(Some(300)));
+    fn long_fast_moments_do_not_hide_the_slow_link_of_a_busy_host() {
+        let busy = Sampled { bytes_per_sample: 100_000, ..Sampled::default() };
+        assert!(figures(busy, 200, 280).contains(&Some(300)));
+    }
+
+    #[test]
+    fn wait_for_a_late_echo_counts_as_slow_and_a_lost_one_does_not() {
+        for (millis, expected) in [(1000, 1000), (50, 5)] {
+            let mut link = Sampled::default();
+            link.samples_to_reach(5);
+            for beat in (0..50).cycle().take(1000) {
+                if beat < 10 {
+                    link.miss();
+                } else {
+                    link.record(if beat < 30 { millis } else { 5 });
+                }
+            }
+            assert_eq!(link.record(5), Some(expected));
+        }
     }
 }

@@ -22,6 +22,8 @@ use crate::sim::Rng;
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 /// The further time that a busy host may need. It also ends the wait for a failover.
 const PATIENCE: Duration = Duration::from_secs(40);
+/// The time in which a busy host notices that a link is slow for three quarters of the time.
+const VARYING_PATIENCE: Duration = Duration::from_secs(100);
 /// The time between two stages of a gradual change.
 const STAGE_TIME: Duration = Duration::from_millis(500);
 /// The number of commits whose median is judged.
@@ -45,7 +47,11 @@ pub(super) async fn run(site: &Site, rng: &mut Rng) -> Result<(), Broken> {
     }
 
     let round_trips = draw(site, first, rng);
-    slow_down(site, &round_trips, *rng.pick(&[1, 1, 10, 30])).await;
+    let stages = *rng.pick(&[1, 1, 10, 30]);
+    if stages == 1 && rng.chance(500) {
+        vary(site, first, &round_trips, rng).await?;
+    }
+    slow_down(site, &round_trips, stages).await;
     sleep(SETTLE_TIME).await;
 
     let checks = groups.iter().map(|group| check_commits(site, *group, &round_trips, rng.fork()));
@@ -97,15 +103,61 @@ fn draw(site: &Site, group: GroupId, rng: &mut Rng) -> RoundTrips {
 async fn slow_down(site: &Site, round_trips: &RoundTrips, stages: u32) {
     site.note(format_args!("links slow down over {:?}; {round_trips}", STAGE_TIME * (stages - 1)));
     for stage in 1..=stages {
-        for from in &site.nodes {
-            for to in &site.nodes {
-                let delay = round_trips.between(from.index, to.index) / 2 * stage / stages;
-                if !delay.is_zero() {
-                    site.world.set_link_delay(&from.machine, &to.machine, delay);
-                }
+        set_delays(site, round_trips, stage, stages);
+        sleep(STAGE_TIME).await;
+    }
+}
+
+/// Gives each slow link `stage` in `stages` parts of its delay.
+fn set_delays(site: &Site, round_trips: &RoundTrips, stage: u32, stages: u32) {
+    for from in &site.nodes {
+        for to in &site.nodes {
+            let delay = round_trips.between(from.index, to.index) / 2;
+            if !delay.is_zero() {
+                site.world.set_link_delay(&from.machine, &to.machine, delay * stage / stages);
             }
         }
-        sleep(STAGE_TIME).await;
+    }
+}
+
+/// Gives the slow links a fast moment every few seconds, until a leader near its quorum has taken over.
+async fn vary(
+    site: &Site,
+    group: GroupId,
+    round_trips: &RoundTrips,
+    rng: &mut Rng,
+) -> Result<(), Broken> {
+    let slow = rng.duration(Duration::from_secs(2), Duration::from_secs(4));
+    let fast = slow / *rng.pick(&[3, 4]);
+    let story = format!("links are slow for {slow:?}, and then fast for {fast:?}; {round_trips}");
+    site.note(&story);
+
+    let varying = async {
+        let end = site.now() + VARYING_PATIENCE;
+        while site.now() < end {
+            for (stage, time) in [(1, slow), (0, fast)] {
+                set_delays(site, round_trips, stage, 1);
+                sleep(time).await;
+            }
+        }
+    };
+    let moving = async {
+        loop {
+            if let Some((leader, voters)) = roles_in(site, group) {
+                if !round_trips.is_far(leader.index, &voters) {
+                    return;
+                }
+                // A quiescent group does not move.
+                let _outcome = time_request(site, leader, group, Requests::Reads, rng).await;
+            }
+            sleep(POLL).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = moving => Ok(()),
+        () = varying => Err(Check::Speed.broken("a leader with a mostly slow link stays", story)),
     }
 }
 

@@ -58,6 +58,11 @@ impl RoundTrips {
         Some(self.best_quorum(voters)? * 2 + COMMIT_MARGIN)
     }
 
+    /// Returns whether the round trip to the leader's quorum alone exceeds the limit on a commit.
+    pub(crate) fn is_far(&self, leader: usize, voters: &Voters) -> bool {
+        self.quorum_of(leader, voters) > self.commit_limit(voters)
+    }
+
     /// Returns the longest that a read may take at the leader, if a quorum runs. A read waits for
     /// the round that is under way, and then for its own (R2). Only a leader that is not distant
     /// (E18) is allowed its own round trips.

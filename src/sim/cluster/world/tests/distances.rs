@@ -400,6 +400,30 @@ fn nearer_node_is_not_chosen_while_it_drains() {
     assert!(returning.ballot_as_leader().is_some());
 }
 
+/// Returns whether the leader stays, if its round trips take 300 ms in `slow` tenths of each period.
+fn leader_stays(slow: u32, period: Duration) -> bool {
+    let cluster = Cluster::steady(3);
+    let (leader, ballot) = cluster.leader().unwrap();
+    let end = cluster.world.now() + 40 * SECOND;
+    while cluster.world.now() < end && cluster.ballot() == Some(ballot) {
+        for (millis, tenths) in [(300, slow), (0, 10 - slow)] {
+            set_round_trip(leader.machine(), millis);
+            cluster.use_for(period / 10 * tenths);
+        }
+    }
+
+    cluster.use_for(SECOND);
+    leader.ballot_as_leader().is_some()
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn leader_gives_way_only_if_its_link_is_slow_most_of_the_time() {
+    assert!(!leader_stays(8, 5 * SECOND));
+    assert!(!leader_stays(7, 3 * SECOND));
+    assert!(leader_stays(3, 5 * SECOND));
+}
+
 fn assert_jitter_moves_no_leader(duration: Duration) {
     let cluster = Cluster::steady(3);
     let (leader, ballot) = cluster.leader().unwrap();

@@ -113,6 +113,10 @@ impl Cost {
         divide(self.recent.time.saturating_sub(overhead), self.recent.commands)
     }
 
+    pub(super) fn total_time(&self) -> Duration {
+        self.total.time
+    }
+
     pub(super) fn per_batch(&self) -> Duration {
         self.recent.per_batch()
     }

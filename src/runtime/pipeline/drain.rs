@@ -18,7 +18,8 @@ use paxos_core::ids::{Slot, Time};
 
 use crate::runtime::pipeline::cost::{divide, multiply};
 use crate::runtime::pipeline::delay_limit::{Bounds, DelayLimit, Drained};
-use crate::runtime::pipeline::work_limit::WorkLimit;
+use crate::runtime::pipeline::variants::{self, Counts, Variant};
+use crate::runtime::pipeline::work_limit::{Trial, WorkLimit};
 use crate::runtime::wire::link_load::LinkRoom;
 use crate::types::metrics::apply_time::Totals;
 
@@ -86,8 +87,9 @@ struct Batch {
     /// What was in flight with it, when it was sent.
     in_flight: Amount,
     sent_at: Time,
-    /// The window that it earns when it completes.
-    earned: u64,
+    /// Its own commands.
+    counts: Counts,
+    trial: Trial,
     /// The earliest deadline of its commands.
     deadline: Time,
     /// The number of the frame that forwarded it.
@@ -110,6 +112,9 @@ pub(crate) struct Drain {
     batches: VecDeque<Batch>,
     /// The total sent, and the earliest deadline, since before the next batch.
     next_batch: Option<(Amount, Time)>,
+    /// The commands of the next batch, and all that are in flight with them.
+    next_counts: Counts,
+    counts: Counts,
     sent_at: Time,
     sent: Amount,
     /// The total of the bytes whose callers have had their outcome, which may be a timeout.
@@ -146,6 +151,8 @@ impl Drain {
             work: WorkLimit::new(),
             batches: VecDeque::new(),
             next_batch: None,
+            next_counts: Counts::default(),
+            counts: Counts::default(),
             sent_at: Time::ZERO,
             sent: Amount::default(),
             answered_bytes: 0,
@@ -193,15 +200,15 @@ impl Drain {
         self.sent.minus(self.completed)
     }
 
-    /// Returns whether a request with this many `commands` may be sent.
+    /// Returns whether a request with this many `commands`, the first of this `variant`, may be sent.
     #[inline]
-    pub(crate) fn has_room(&mut self, commands: u64, now: Time) -> bool {
+    pub(super) fn has_room(&mut self, commands: u64, variant: Variant, now: Time) -> bool {
         let in_flight = self.in_flight();
         let in_batch = self.next_batch.map_or(0, |(before, _)| self.sent.minus(before).commands);
         let bytes_fit = in_flight.bytes < self.limit.permits() as u64;
         let has_budget = commands == 0 || in_batch > 0 || self.has_budget();
         let work_fits =
-            commands == 0 || has_budget && self.work.has_room(in_flight.commands, in_batch);
+            commands == 0 || has_budget && self.work.has_room(variant, &self.counts, in_batch);
 
         let has_room = bytes_fit && work_fits
             || self.limit.delay_max == Duration::MAX
@@ -232,7 +239,12 @@ impl Drain {
 
     /// Adds a request to the next batch.
     #[inline]
-    pub(crate) fn on_sent(&mut self, amount: Amount, deadline: Time) {
+    pub(super) fn on_sent(&mut self, amount: Amount, variant: Variant, deadline: Time) {
+        for counts in [&mut self.next_counts, &mut self.counts] {
+            let count = &mut counts[variant.index()];
+            *count = count.saturating_add(amount.commands as u32);
+        }
+
         let (_, earliest) = self.next_batch.get_or_insert((self.sent, deadline));
         *earliest = deadline.min(*earliest);
         self.sent = self.sent.plus(amount);
@@ -252,7 +264,8 @@ impl Drain {
             through: self.sent,
             in_flight,
             sent_at: now,
-            earned: self.work.on_batch(in_flight.commands),
+            counts: core::mem::take(&mut self.next_counts),
+            trial: self.work.on_batch(self.counts),
             deadline,
             frame: None,
             slot: None,
@@ -301,6 +314,15 @@ impl Drain {
         let next = self.next_batch.map_or(self.sent, |(before, _)| before);
         let before = self.batches.front().map_or(next, |batch| batch.before);
         self.completed.commands = self.completed.commands.max(before.commands);
+        self.recount();
+    }
+
+    fn recount(&mut self) {
+        self.counts = self.next_counts;
+        let is_open = |batch: &&Batch| batch.through.commands > self.completed.commands;
+        for batch in self.batches.iter().rev().take_while(is_open) {
+            variants::add(&mut self.counts, &batch.counts);
+        }
     }
 
     pub(crate) fn on_committed(&mut self, committed: Slot, now: Time) {
@@ -353,8 +375,9 @@ impl Drain {
 
         // A quiescent group may notice only now what completed long ago.
         if delay / 2 <= self.limit.delay_max {
-            self.work.on_completed(batch.earned, batch.in_flight.commands, delay);
+            self.work.on_completed(&batch.trial, batch.in_flight.commands, delay);
         }
+        self.recount();
     }
 
     /// Records the total of the bytes whose callers have had their outcome.

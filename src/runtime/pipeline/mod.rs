@@ -17,6 +17,7 @@ pub(crate) mod reply;
 pub(crate) mod run;
 pub(crate) mod session;
 pub(crate) mod unapplied;
+mod variants;
 pub(crate) mod wait_list;
 pub(crate) mod waiters;
 pub(crate) mod window;

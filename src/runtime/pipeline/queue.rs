@@ -22,6 +22,7 @@ use crate::runtime::pipeline::fair_queue::FairQueue;
 use crate::runtime::pipeline::reply::Waiter;
 use crate::runtime::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
 use crate::runtime::pipeline::session::{OwnSession, RequestPosition, opens};
+use crate::runtime::pipeline::variants::{Variant, Variants};
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::pipeline::window::{InflightWindow, Owner, SMALL_BATCH_BYTES};
 use crate::runtime::wire::payload::{self, Payload};
@@ -116,6 +117,7 @@ struct Pending {
     waiting: Waiting,
     /// The number of its commands for the state machine.
     commands: u32,
+    variant: Variant,
 }
 
 /// The sum of the pending requests.
@@ -243,6 +245,7 @@ pub(crate) struct Queue {
     /// Commands that could not finish by their deadline.
     late: Vec<Waiting>,
     pub(crate) drain: Drain,
+    variants: Variants,
     /// Retries whose session has been lost.
     orphaned: Vec<Waiting>,
     returned: VecDeque<PendingBatch>,
@@ -270,6 +273,7 @@ impl Queue {
             sum: PendingSum::default(),
             late: Vec::new(),
             drain: Drain::new(),
+            variants: Variants::default(),
             orphaned: Vec::new(),
             returned: VecDeque::new(),
             forwarded: FairQueue::new(),
@@ -340,7 +344,8 @@ impl Queue {
         let deadline = waiting.deadline;
         let count = payload::count(&payload.bytes, payload.is_group);
         let commands = if tag.is_for_machine() { count as u32 } else { 0 };
-        let pending = Pending { tag, payload, waiting, commands };
+        let variant = self.variants.of(payload.start_of_first());
+        let pending = Pending { tag, payload, waiting, commands, variant };
         if pending.tag.retried().is_none()
             && self.drain.is_too_late(pending.amount(), ahead, deadline, now)
         {
@@ -590,7 +595,7 @@ impl Queue {
         let Load { bucket, bytes } = pending.waiting.load;
         self.window.take(Owner::client(bucket.index()), bytes as usize, assembly.now);
         self.sum.remove(&pending);
-        self.drain.on_sent(pending.amount(), pending.waiting.deadline);
+        self.drain.on_sent(pending.amount(), pending.variant, pending.waiting.deadline);
         assembly.bytes_left = assembly.bytes_left.saturating_sub(len);
         assembly.run_bytes_left = assembly.run_bytes_left.saturating_sub(len);
         assembly.deadline = assembly.deadline.max(pending.waiting.deadline);
@@ -652,7 +657,7 @@ impl Queue {
             while let (Some(bucket), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let amount = next.amount();
                 let deadline = next.waiting.deadline;
-                if !self.drain.has_room(amount.commands, now) {
+                if !self.drain.has_room(amount.commands, next.variant, now) {
                     if self.sum.entries == 0 {
                         break;
                     }

@@ -2,7 +2,8 @@
 //!
 //! The cost of a command is known only once it is chosen, and then every replica must apply it. So two
 //! limits hold. The *budget* trusts the recent cost, and keeps the backlog short. The *window* does
-//! not: like TCP's slow start, it allows only a multiple of what has just been seen to complete.
+//! not: like TCP's slow start, it allows only a multiple of what has just been seen to complete. Each
+//! variant of the command type has its own, or a busy service's cheap commands would let in an import.
 //!
 //! # Invariants
 //!
@@ -18,6 +19,7 @@ use core::time::Duration;
 use paxos_core::ids::Time;
 
 use crate::runtime::pipeline::cost::{Cost, OVERHEAD_MAX, multiply};
+use crate::runtime::pipeline::variants::{Counts, Variant};
 use crate::types::metrics::apply_time::Totals;
 
 /// The work in one batch. Replies and reads wait for the end of a batch.
@@ -25,15 +27,27 @@ const BATCH_TIME: Duration = Duration::from_millis(50);
 /// Measurements last for one to two periods. A commit's latency is added to it.
 const PERIOD: Duration = Duration::from_millis(250);
 /// The first window, and its growth per round, on a fast network.
-const STEP_MIN: u64 = 4;
+const STEP_MIN: u32 = 4;
 /// Where commits are slow, a burst has time for fewer rounds. The step is 1 for each such latency.
 const LATENCY_PER_STEP: Duration = Duration::from_millis(10);
-const GROWTH_MAX: u64 = 16;
+const GROWTH_MAX: u32 = 16;
+/// One variant may have caused all the work of a round. Its window grows to at most this much of that.
+const GROWN_WORK_MAX: Duration = Duration::from_secs(2);
 /// The window stays this many times above a load that does not fill it.
-const HEADROOM: u64 = 2;
+const HEADROOM: u32 = 2;
 /// After a pause of this and a commit's latency, the next commands may be another job's. Callers that
 /// only wait for their replies return sooner.
 const IDLE_MIN: Duration = Duration::from_millis(25);
+
+/// What a batch shows when it completes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Trial {
+    /// The commands in flight with it, and the windows that they earn.
+    in_flight: Counts,
+    windows: Counts,
+    /// The time that this node's commands had taken when it was sent.
+    work_before: Duration,
+}
 
 #[derive(Debug)]
 pub(super) struct WorkLimit {
@@ -42,7 +56,7 @@ pub(super) struct WorkLimit {
     pub(super) all: Cost,
     period_began: Time,
     /// The largest windows earned in the previous period and in the current one.
-    earned: [u64; 2],
+    earned: [Counts; 2],
     /// The time that the last measured commit took.
     last_latency: Option<Duration>,
     /// The lower of the last two, because one stall says nothing about the next commit.
@@ -50,7 +64,7 @@ pub(super) struct WorkLimit {
     batches: u64,
     /// The limits, which follow from the fields above.
     budget: Duration,
-    window: u64,
+    step: u32,
     batch_len: u64,
 }
 
@@ -60,12 +74,12 @@ impl WorkLimit {
             cost: Cost::default(),
             all: Cost::default(),
             period_began: Time::ZERO,
-            earned: [0; 2],
+            earned: Default::default(),
             last_latency: None,
             latency: Duration::ZERO,
             batches: 0,
             budget: Duration::MAX,
-            window: STEP_MIN,
+            step: STEP_MIN,
             batch_len: u64::MAX,
         }
     }
@@ -77,30 +91,43 @@ impl WorkLimit {
         work + multiply(self.cost.overhead(), batches) <= self.budget
     }
 
-    /// Returns whether another command fits in the window, and in a batch that has `in_batch`.
+    /// Returns whether another command fits in its window, and in a batch that has `in_batch`.
     #[inline]
-    pub(super) fn has_room(&self, in_flight: u64, in_batch: u64) -> bool {
-        in_batch < self.batch_len && in_flight < self.window
+    pub(super) fn has_room(&self, variant: Variant, in_flight: &Counts, in_batch: u64) -> bool {
+        in_batch < self.batch_len && in_flight[variant.index()] < self.window(variant.index())
     }
 
-    /// Ends a batch, with which `in_flight` commands are in flight. Returns the window that it earns
-    /// when it completes.
-    pub(super) fn on_batch(&mut self, in_flight: u64) -> u64 {
-        let growth = if in_flight >= self.window { self.step().min(GROWTH_MAX) } else { HEADROOM };
+    #[inline]
+    fn window(&self, index: usize) -> u32 {
+        self.step.max(self.earned[0][index]).max(self.earned[1][index])
+    }
+
+    /// Ends a batch, with which `in_flight` are in flight.
+    pub(super) fn on_batch(&mut self, in_flight: Counts) -> Trial {
+        let windows = core::array::from_fn(|index| {
+            let is_full = in_flight[index] >= self.window(index);
+            let growth = if is_full { self.step.min(GROWTH_MAX) } else { HEADROOM };
+            in_flight[index].saturating_mul(growth)
+        });
+
         self.batches += 1;
         self.update();
-        in_flight.saturating_mul(growth)
+        Trial { in_flight, windows, work_before: self.cost.total_time() }
     }
 
-    /// Records that a batch, with which `in_flight` commands were in flight, took `delay`.
-    pub(super) fn on_completed(&mut self, earned: u64, in_flight: u64, delay: Duration) {
+    /// Records that a batch, with which this many `commands` were in flight, took `delay`.
+    pub(super) fn on_completed(&mut self, trial: &Trial, commands: u64, delay: Duration) {
         // Behind other nodes' slow commands, as behind slow commits, a burst has time for few rounds.
-        let waited = delay.saturating_sub(multiply(self.cost.per_command(), in_flight));
+        let waited = delay.saturating_sub(multiply(self.cost.per_command(), commands));
         let has_waited_long = waited >= PERIOD + self.latency;
-        let earned = if has_waited_long { in_flight.saturating_mul(GROWTH_MAX) } else { earned };
+        let work = self.cost.total_time().saturating_sub(trial.work_before);
+        let growth_max = count_in(GROWN_WORK_MAX, work).clamp(1, GROWTH_MAX.into()) as u32;
 
-        self.earned[1] = self.earned[1].max(earned);
-        self.window = self.window.max(earned);
+        for (index, earned) in self.earned[1].iter_mut().enumerate() {
+            let largest = trial.in_flight[index].saturating_mul(growth_max);
+            let window = if has_waited_long { largest } else { largest.min(trial.windows[index]) };
+            *earned = window.max(*earned);
+        }
     }
 
     /// Sets the latency of a commit, unless one has been measured.
@@ -124,7 +151,7 @@ impl WorkLimit {
         let ended = usize::from(elapsed >= period) + usize::from(elapsed >= period * 2);
         for _ in 0..ended {
             self.period_began = now;
-            self.earned = [self.earned[1], 0];
+            self.earned = [self.earned[1], Counts::default()];
             self.cost.begin_period();
             self.all.begin_period();
         }
@@ -137,14 +164,9 @@ impl WorkLimit {
 
     /// Records that nothing has been in flight for this long.
     pub(super) fn on_idle(&mut self, idle: Duration) {
-        if idle >= IDLE_MIN + self.latency && self.earned != [0; 2] {
-            self.earned = [0; 2];
-            self.update();
+        if idle >= IDLE_MIN + self.latency {
+            self.earned = Default::default();
         }
-    }
-
-    fn step(&self) -> u64 {
-        count_in(self.latency, LATENCY_PER_STEP).max(STEP_MIN)
     }
 
     fn update(&mut self) {
@@ -153,7 +175,7 @@ impl WorkLimit {
         // Only batches of different lengths tell the overhead from the cost of commands.
         let is_long = self.batches.is_multiple_of(2) && cost <= OVERHEAD_MAX;
 
-        self.window = self.step().max(self.earned[0]).max(self.earned[1]);
+        self.step = (count_in(self.latency, LATENCY_PER_STEP) as u32).max(STEP_MIN);
         self.budget = batch_time + self.cost.overhead() + BATCH_TIME + self.latency;
         self.batch_len = count_in(batch_time, cost).max(1) << u32::from(is_long);
     }

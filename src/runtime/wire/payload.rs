@@ -29,6 +29,11 @@ impl Payload {
         Self::new(bytes, false)
     }
 
+    /// Returns the bytes from the first command on.
+    pub(crate) fn start_of_first(&self) -> &[u8] {
+        if self.is_group { self.bytes.get(LENGTH..).unwrap_or_default() } else { &self.bytes }
+    }
+
     /// Returns a payload of the same kind, with each command replaced.
     pub(crate) fn with_commands(&self, mut commands: Vec<Bytes>) -> Self {
         if self.is_group { Self::join(&commands) } else { Self::one(commands.remove(0)) }

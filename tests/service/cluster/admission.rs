@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use paxos::service::AppType;
-use paxos::{AppNode, Batch, ClientError, Opener, Rejection, Service, StateMachine, TestCluster};
+use paxos::{
+    App, AppNode, Batch, ClientError, Context, Opener, Rejection, Service, StateMachine,
+    TestCluster,
+};
+use serde::{Deserialize, Serialize};
 use tokio::join;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -70,6 +74,48 @@ fn slow_burst_leaves_tables_serving() {
     simulate(async {
         let cluster = default_cluster(3);
         check_bursts(&start_chore_tables(&cluster).await).await;
+    });
+}
+
+#[derive(Deserialize, Serialize)]
+enum Task {
+    Touch(Chore),
+    Import(Chore),
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Tasks(Chores);
+
+impl App for Tasks {
+    type Command = Task;
+    type Reply = u64;
+
+    fn apply(&mut self, context: &Context, task: Task) -> u64 {
+        let (Task::Touch(chore) | Task::Import(chore)) = task;
+        self.0.apply(context, chore)
+    }
+}
+
+#[test]
+fn import_amid_many_cheap_commands_leaves_an_app_serving() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = cluster.start(Tasks::default).await.unwrap();
+        for (writer, millis) in [(0, 20), (1, 400)] {
+            let node = &nodes[writer];
+            let [cheap, slow] = [0, millis].map(Chore::millis);
+            let call = async |index| {
+                for _ in 0..3 {
+                    let _outcome = node.execute(Task::Touch(cheap)).await;
+                }
+                let task = if index % 4 == 0 { Task::Touch(cheap) } else { Task::Import(slow) };
+                let _outcome = node.execute(task).await;
+            };
+
+            let (_, read) = join!(join_all((0..1500).map(call)), slowest_read(&nodes[2], 6));
+            assert!(read < 3 * SECOND, "{millis} ms: {read:?}");
+            sleep(5 * SECOND).await;
+        }
     });
 }
 

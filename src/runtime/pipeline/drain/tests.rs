@@ -161,12 +161,12 @@ impl Model {
         let now = self.now;
         let Node { drain, queue, .. } = &mut self.nodes[index];
         let mut calls = Vec::new();
-        while !queue.is_empty() && drain.has_room(1, now) {
+        while !queue.is_empty() && drain.has_room(1, Variant::default(), now) {
             let call = queue.pop_front().expect("the queue is not empty");
             if drain.is_too_late(own, Amount::default(), call.deadline, now) {
                 self.counts.refused += 1;
             } else {
-                drain.on_sent(own, call.deadline);
+                drain.on_sent(own, Variant::default(), call.deadline);
                 calls.push(call);
             }
         }
@@ -377,20 +377,20 @@ fn has_room_after(amount: Amount, event: impl Fn(&mut Drain), now: Time) -> bool
     let deadline = Time::ZERO.after(MILLI);
     let mut drain = Drain::new();
     drain.set_timeout(Duration::MAX, Duration::ZERO);
-    drain.on_sent(amount, deadline);
+    drain.on_sent(amount, Variant::default(), deadline);
     drain.on_batch(1, Time::ZERO);
     drain.on_forwarded(1, 7);
 
     event(&mut drain);
     drain.on_applied(Slot::new(3), Totals::default(), deadline);
     drain.on_answered(amount.bytes, deadline);
-    drain.has_room(1, now)
+    drain.has_room(1, Variant::default(), now)
 }
 
 /// **F6** A node proposes or forwards a command only while what it has in flight is below three
 /// limits. Its bytes are fewer than it has seen complete within half of the request timeout, at
 /// first 256 KiB. Its work, at the recent cost on the node's own state machine, is at most 100 ms
-/// more than a commit takes. Its commands are fewer than twice as many as have just completed
+/// more than a commit takes. Its commands of each variant are fewer than twice as many as have just completed
 /// together, or four times if the limit was reached, and at first 4. A command that has timed out
 /// stays in flight until its slot, or a later one of this node, is applied. A node with nothing in
 /// flight may send one command. So may one whose last batch is not committed after 1 s, or after 5

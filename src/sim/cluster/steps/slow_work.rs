@@ -215,8 +215,8 @@ impl Mix {
     fn total_max(self, timeout: Duration) -> Duration {
         match self {
             Self::All | Self::EveryFourth => Duration::MAX,
-            // The cheap half raises the limit on commands in flight (rule F6), so that all of the
-            // slow half can enter the log before any node knows its cost.
+            // Both halves have the same variants. So the cheap one raises the limit on commands in
+            // flight (rule F6), and the slow one can enter the log before any node knows its cost.
             Self::SecondHalf => PASS_MAX.min(timeout * 2),
         }
     }

@@ -90,6 +90,9 @@ fn oldest_first(log: &mut Open<impl Storage>) {
     let metas: Vec<SnapshotMeta> =
         [30, 10, 20].iter().map(|slot| make(&mut store, *slot, &bytes).unwrap()).collect();
     assert_eq!(list(&mut store), [10, 20, 30]);
+    make(&mut store, 15, &bytes).unwrap();
+    store.remove_below_except(GROUP, Slot::new(20), Some(Slot::new(10))).unwrap();
+    assert_eq!(list(&mut store), [10, 20, 30]);
     store.remove_below(GROUP, Slot::new(20)).unwrap();
     assert_eq!(list(&mut store), [20, 30]);
     let mut reader = store.open(&metas[2]).unwrap().unwrap();

@@ -644,8 +644,10 @@ impl Driver {
 
         let below = snapshots.senders.lowest().map_or(needed, |slot| slot.min(needed));
         let shallow = snapshots.shallow.take_if(|meta| meta.slot < below);
-        if shallow.is_some() || snapshots.known.first().is_some_and(|meta| meta.slot < below) {
-            self.submit_snapshot_job(SnapshotJob::Remove(below));
+        let spared = newest.and_then(|slot| snapshots.spared(slot));
+        let is_unused = |meta: &SnapshotMeta| meta.slot < below && Some(meta.slot) != spared;
+        if shallow.is_some() || snapshots.known.iter().any(is_unused) {
+            self.submit_snapshot_job(SnapshotJob::Remove { below, spared });
         }
 
         let lowest_peer_prefix = self.replica.peer_prefixes().map(|(_, prefix)| prefix).min();

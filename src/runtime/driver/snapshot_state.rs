@@ -393,6 +393,13 @@ impl Snapshots {
         self.interim.base_of(slot).max(self.trimmed.min(slot))
     }
 
+    /// Returns the slot of the ordinary snapshot before the interim one of `newest`. A replay with other
+    /// code starts from it (N19). After a failed snapshot, the disk may need its space.
+    pub(super) fn spared(&self, newest: Slot) -> Option<Slot> {
+        let base = self.interim.base_of(newest);
+        ((self.trimmed..newest).contains(&base) && self.maker.failed.is_none()).then_some(base)
+    }
+
     /// Returns whether an automatic snapshot is due, other than an interim one.
     ///
     /// While a newer one is being received, none is due unless the log has grown enough since then.

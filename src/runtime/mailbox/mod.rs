@@ -328,8 +328,11 @@ pub(crate) enum SnapshotJob {
     Read(Wanted),
     /// Opens a snapshot as a stream for the state machine.
     Open(SnapshotMeta),
-    /// Removes the snapshots below this slot.
-    Remove(Slot),
+    /// Removes the snapshots below a slot, except that of the `spared` one.
+    Remove {
+        below: Slot,
+        spared: Option<Slot>,
+    },
     /// Opens a snapshot for a backup.
     Lend(SnapshotMeta, OpenRequest),
     /// Replaces the store's note.

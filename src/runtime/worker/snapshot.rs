@@ -139,7 +139,9 @@ impl SnapshotWorker {
                 Some(SnapshotEvent::Read(request, bytes))
             }
             SnapshotJob::Open(meta) => Some(self.stream(meta)),
-            SnapshotJob::Remove(below) => Some(SnapshotEvent::Removed(self.remove(below))),
+            SnapshotJob::Remove { below, spared } => {
+                Some(SnapshotEvent::Removed(self.remove(below, spared)))
+            }
             SnapshotJob::Lend(meta, reply_tx) => {
                 // The caller may have given up.
                 let _ = reply_tx.send(self.open(meta));
@@ -245,8 +247,12 @@ impl SnapshotWorker {
         bytes.map(Some)
     }
 
-    fn remove(&mut self, below: Slot) -> Result<Vec<SnapshotMeta>, StorageError> {
-        self.store.remove_below(self.group, below)?;
+    fn remove(
+        &mut self,
+        below: Slot,
+        spared: Option<Slot>,
+    ) -> Result<Vec<SnapshotMeta>, StorageError> {
+        self.store.remove_below_except(self.group, below, spared)?;
         self.readers.retain(|_, (name, _)| name.slot >= below);
         list_full(self.store.as_mut(), self.group)
     }

@@ -311,8 +311,8 @@ fn new_member_that_gets_no_snapshot_gets_the_log() {
 }
 
 /// **N19** An app that has made only interim snapshots, and has its whole log, replays that log if it
-/// cannot restore them, or if `accept_changed_replay` is set. In the second case it replaces the
-/// snapshot as soon as the replay has reached its slot.
+/// cannot restore them. If `accept_changed_replay` is set, an app starts as if it had made no interim
+/// snapshot, and replaces the last one as soon as the replay has reached its slot.
 #[test]
 fn accepted_change_applies_to_the_whole_log_and_lasts() {
     simulate(async {
@@ -329,6 +329,36 @@ fn accepted_change_applies_to_the_whole_log_and_lasts() {
             for node in cluster.start(changed).await.unwrap() {
                 assert_eq!(count(&node).await, 1000 + CHORES);
             }
+        }
+    });
+}
+
+#[test]
+fn accepted_change_replays_from_the_ordinary_snapshot_on_every_node() {
+    simulate(async {
+        let mut cluster = default_cluster(3);
+        let nodes = start_chores(&cluster).await;
+        nodes[0].execute(Chore::millis(0)).await.unwrap();
+        for node in &nodes {
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+        let chore = work_at(&nodes[0]).await;
+        sleep(10 * SECOND).await;
+        assert!(snapshots_made(&nodes[0]) > 3);
+        assert_eq!(images(&cluster.dir(0)).len(), 2);
+
+        for (accepts_change, expected) in [(true, 3 * CHORES), (false, 0)] {
+            for index in 0..3 {
+                cluster.stop(index).await;
+            }
+            cluster.settings_mut().accept_changed_replay = accepts_change;
+            let before = chore.runs();
+            for node in start_chores(&cluster).await {
+                assert_eq!(count(&node).await, 1 + CHORES);
+            }
+            let replayed = chore.runs() - before;
+            assert!((expected..=3 * REPLAYED_MAX + expected).contains(&replayed), "{replayed}");
+            sleep(2 * SECOND).await;
         }
     });
 }

@@ -170,7 +170,8 @@ impl Run {
             let list = store.list(group).unwrap();
             let mut readers: Vec<_> =
                 list.iter().map(|meta| store.open(meta).unwrap().unwrap()).collect();
-            store.remove_below(group, below).unwrap();
+            let spared = list.first().map(|meta| meta.slot).filter(|_| offset == 0);
+            store.remove_below_except(group, below, spared).unwrap();
             store.save_note(group, &below.number().to_le_bytes()).unwrap();
             readers
                 .iter_mut()

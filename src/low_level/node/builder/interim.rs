@@ -1,4 +1,4 @@
-//! Lets an app start from its initial state instead of an interim snapshot. Rule N19.
+//! Lets an app start as if it had made no interim snapshot. Rule N19.
 
 use paxos_core::ids::Slot;
 use paxos_core::port::{Recovered, SnapshotStore};
@@ -6,6 +6,18 @@ use paxos_core::port::{Recovered, SnapshotStore};
 use crate::equal_states::audit::Subject;
 use crate::runtime::history::Checkpoints;
 use crate::types::machine::StateMachine;
+
+/// Returns the slot from which an app would have replayed, had it not made the interim snapshot of `slot`.
+fn base_of(
+    slot: Slot,
+    store: &mut dyn SnapshotStore,
+    recovered: &Recovered,
+    machine: &impl StateMachine,
+) -> Option<Slot> {
+    machine.state_access().filter(|access| access.subject == Subject::App)?;
+    let slots = Checkpoints::load(store, recovered.format.group).interim?;
+    slots.contains(slot).then_some(slots.base)
+}
 
 /// Returns whether the replica would have started with a replay of its whole log, had it not made
 /// the snapshot of `slot`. Only an app is known to keep its initial state when a restore fails.
@@ -15,26 +27,32 @@ pub(super) fn is_dispensable(
     recovered: &Recovered,
     machine: &impl StateMachine,
 ) -> bool {
-    recovered.trimmed == Slot::ZERO
-        && machine.state_access().is_some_and(|access| access.subject == Subject::App)
-        && Checkpoints::load(store, recovered.format.group)
-            .interim
-            .is_some_and(|slots| slots.base == Slot::ZERO && slots.contains(slot))
+    recovered.trimmed == Slot::ZERO && base_of(slot, store, recovered, machine) == Some(Slot::ZERO)
 }
 
-/// Makes the start replay the whole log if it can. Returns the slot of the snapshot that it passes over.
+/// Makes the start replay from the last ordinary snapshot. Each node makes its interim ones at other
+/// slots, and so would recompute other commands. Returns the slot of the snapshot that it passes over.
 pub(super) fn pass_over(
     store: &mut dyn SnapshotStore,
     recovered: &mut Recovered,
     machine: &impl StateMachine,
 ) -> Option<Slot> {
     let slot = recovered.snapshot.as_ref()?.slot;
-    if !is_dispensable(slot, store, recovered, machine) {
+    let base = base_of(slot, store, recovered, machine)?;
+    // The restore that follows lists them too, and reports a failure.
+    let stored = store.list(recovered.format.group).ok()?;
+    let ordinary = stored.into_iter().find(|meta| meta.slot == base);
+
+    let replica = recovered.format.replica.number();
+    if recovered.trimmed > base || ordinary.is_none() && base > Slot::ZERO {
+        tracing::warn!(
+            replica,
+            "the snapshot of slot {base} is gone, so `accept_changed_replay` affects only the commands after slot {slot}"
+        );
         return None;
     }
 
-    let replica = recovered.format.replica.number();
-    tracing::info!(replica, "replaying the whole log, because `accept_changed_replay` is set");
-    recovered.snapshot = None;
+    tracing::info!(replica, "replaying after slot {base}, because `accept_changed_replay` is set");
+    recovered.snapshot = ordinary;
     Some(slot)
 }

@@ -90,7 +90,7 @@ impl Driver {
         let below = used.fold(synced, Slot::min);
         let damaged = snapshots.damaged.iter().map(|name| name.slot);
         if snapshots.known.iter().map(|meta| meta.slot).chain(damaged).any(|slot| slot < below) {
-            self.submit_snapshot_job(SnapshotJob::Remove(below));
+            self.submit_snapshot_job(SnapshotJob::Remove { below, spared: None });
         }
         through
     }

@@ -42,7 +42,11 @@ pub(crate) fn welcome(
     }
 
     if let Some(old) = link.bulk_in.replace(connection.clone()) {
-        old.close(Code::Superseded, "superseded by another connection");
+        if shared.path_of(&old) == shared.path_of(connection) {
+            old.close(Code::Superseded, "superseded by another connection");
+        } else {
+            link.drain(old, &shared.limits);
+        }
     }
     Ok(Arc::clone(&link.gate))
 }
@@ -56,6 +60,13 @@ fn hold(shared: &Shared, peer: &Peer, link_number: u64, connection: &Connection)
         link.bulk_to = Some(connection.clone());
     }
     is_known
+}
+
+/// Returns whether the outgoing connection is open, and no move has taken it from the link.
+fn is_held(peer: &Peer, connection: &Connection) -> bool {
+    let slot = peer.link();
+    let held = slot.as_ref().and_then(|link| link.bulk_to.as_ref());
+    held.is_some_and(|held| held.is(connection)) && connection.close_reason().is_none()
 }
 
 /// Returns whether the connection's authenticated key still belongs to the peer.
@@ -82,9 +93,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
         };
 
         let (connection, mut stream) = match open.take() {
-            Some((connection, stream)) if connection.close_reason().is_none() => {
-                (connection, stream)
-            }
+            Some((connection, stream)) if is_held(&peer, &connection) => (connection, stream),
             _ => loop {
                 match dial_peer::connect(&shared, &peer, Purpose::Bulk).await {
                     Ok(connection) => {

@@ -25,6 +25,14 @@ pub(crate) async fn connect(
     let roster = &shared.roster;
     match (&shared.port, shared.carrier) {
         (Some(port), _) => {
+            // Otherwise a transfer would return to the spare path whenever that connects faster.
+            let has_moved = port.paths.spare.is_some()
+                && peer.link().as_ref().is_some_and(|link| port.paths.is_own(&link.connection));
+            if has_moved
+                && let Ok(connection) = connect_over_own_path(shared, port, peer, purpose).await
+            {
+                return Ok(connection);
+            }
             dial::first_name(roster, peer.id, |name| dialer.over_port(port, name)).await
         }
         (None, Carrier::Quic) => {
@@ -38,6 +46,20 @@ pub(crate) async fn connect(
             dial::first_that_answers(&shared.resolver, roster, peer.id, attempt).await
         }
     }
+}
+
+/// Opens a connection that runs on one of the port's own paths.
+pub(crate) async fn connect_over_own_path(
+    shared: &Shared,
+    port: &Port,
+    peer: &Peer,
+    purpose: Purpose,
+) -> Result<Connection, Close> {
+    let dialer = Dialer { shared, peer: peer.id, purpose };
+    let attempt = |name: String| async move {
+        port.dial_over(&name, &port.paths.own, |route| dialer.over_route(route)).await
+    };
+    dial::first_name(&shared.roster, peer.id, attempt).await
 }
 
 #[derive(Clone, Copy)]

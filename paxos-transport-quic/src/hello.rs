@@ -26,7 +26,7 @@ use crate::lanes::{accept_lane, open_lane, read_hello, receive_lane, send_lane};
 use crate::peer::{Candidate, Installed, Peer, retire};
 use crate::priority::prioritized;
 use crate::shared::{Shared, proven};
-use crate::wire::{Code, Greeting};
+use crate::wire::{Code, FEATURE_MOVE, Greeting, Hello};
 
 /// Handles an incoming connection. `connecting` yields `None` for a socket that joined another
 /// connection, and for a control connection.
@@ -130,8 +130,8 @@ async fn handshake_incoming(
     let peer = shared
         .peer(owner)
         .ok_or_else(|| Close::ours(Code::Key, format!("{owner} is not a member")))?;
-    let ack = shared.hello().encode(Greeting::Ack);
     if purpose == Purpose::Bulk {
+        let ack = shared.hello().encode(Greeting::Ack);
         let gate = bulk::welcome(shared, &peer, &hello, connection)?;
         let _ack = open_lane(connection, Lane::Bulk, &ack).await?;
         let shared = Arc::clone(shared);
@@ -140,16 +140,29 @@ async fn handshake_incoming(
         return Ok(());
     }
 
-    if owner < shared.replica {
+    if hello.moves_link() {
+        check_move(shared, connection)?;
+    } else if owner < shared.replica {
         let _ = timeout(shared.limits.initial_rtt * 3, peer.dialled()).await;
     }
 
     let pin = proven.map(|(_, pin)| pin);
     let candidate = Candidate { connection: connection.clone(), hello, pin, dialled_by: owner };
     let installed = shared.install(&peer, candidate)?;
+    let has_moved = hello.moves_link() && installed.new_link.is_none();
+    let features = if has_moved { FEATURE_MOVE } else { 0 };
+    let ack = Hello { features, ..shared.hello() }.encode(Greeting::Ack);
     let control = open_lane(connection, Lane::Control, &ack).await?;
     let log = open_lane(connection, Lane::Log, &[]).await?;
     run(shared, &peer, connection, installed, Streams { control, log, receive });
+    Ok(())
+}
+
+/// Refuses a move to a path that this side would move the link away from.
+fn check_move(shared: &Shared, connection: &Connection) -> Result<(), Close> {
+    if shared.port.as_ref().is_some_and(|port| !port.paths.is_own(connection)) {
+        return Err(Close::ours(Code::Superseded, "that is not this node's transport"));
+    }
     Ok(())
 }
 
@@ -158,9 +171,10 @@ pub(crate) async fn handshake_outgoing(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
     connection: &Connection,
+    features: u64,
 ) -> Result<(), Close> {
     let pin = proven(shared, connection)?.map(|(_, pin)| pin);
-    let hello = shared.hello().encode(Greeting::Hello);
+    let hello = Hello { features, ..shared.hello() }.encode(Greeting::Hello);
     let control = open_lane(connection, Lane::Control, &hello).await?;
     let (lane, mut receive) = accept_lane(connection).await?;
     if lane != Lane::Control {

@@ -6,8 +6,8 @@
 //! - Both sides choose the same connection. Of two dialled simultaneously, the one dialled by the
 //!   greater id wins; otherwise the newer one does.
 //! - A newer incarnation replaces an older one immediately, and an older one is refused.
-//! - After a simultaneous dial, the winner continues the same link, with no event and no loss of
-//!   queued frames. Any other new connection ends the link and starts a new one.
+//! - After a simultaneous dial or a move, the winner continues the same link, with no event and no
+//!   loss of queued frames. Any other new connection ends the link and starts a new one.
 
 use core::time::Duration;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -56,7 +56,30 @@ pub(crate) struct Link {
     /// The bulk send task, and its connection if it has one.
     pub(crate) bulk_out: Option<AbortHandle>,
     pub(crate) bulk_to: Option<Connection>,
+    /// The connections that a move has replaced, and that may still have frames in flight.
+    pub(crate) draining: Vec<Connection>,
     installed: Instant,
+}
+
+impl Link {
+    /// Continues `old` on this link's connection, and returns the connection that it had.
+    fn take_over(&mut self, old: Self) -> Connection {
+        self.number = old.number;
+        self.gate = old.gate;
+        self.bulk_in = old.bulk_in;
+        self.bulk_out = old.bulk_out;
+        self.bulk_to = old.bulk_to;
+        self.draining = old.draining;
+        old.connection
+    }
+
+    /// Closes a connection that a move has replaced, once its frames have had time to arrive. The
+    /// dialling side sends on it until its Hello is answered, which may take a handshake timeout.
+    pub(crate) fn drain(&mut self, connection: Connection, limits: &Limits) {
+        self.draining.retain(|earlier| earlier.close_reason().is_none());
+        self.draining.push(connection.clone());
+        close_after(connection, limits.handshake_timeout * 2);
+    }
 }
 
 /// The result of installing a candidate.
@@ -78,6 +101,8 @@ pub(crate) struct Peer {
     dialling: watch::Sender<bool>,
     /// Wakes the dialer of a transport that dials only on request.
     pub(crate) dial_requested: Notify,
+    /// Whether this side has the greater id, and is moving the link.
+    pub(crate) has_precedence: AtomicBool,
     /// Whether the last link ended because the peer shut down.
     shut_down: AtomicBool,
     /// The largest frame that both sides accept.
@@ -103,6 +128,7 @@ impl Peer {
             linked: watch::Sender::new(false),
             dialling: watch::Sender::new(false),
             dial_requested: Notify::new(),
+            has_precedence: AtomicBool::new(false),
             shut_down: AtomicBool::new(false),
             frame_max: AtomicU32::new(0),
             dropped,
@@ -150,8 +176,8 @@ impl Peer {
         link.map(|link| Arc::clone(&link.gate))
     }
 
-    /// Returns whether the candidate continues the current link after a simultaneous dial. Fails if
-    /// the current connection wins.
+    /// Returns whether the candidate continues the current link after a simultaneous dial or a
+    /// move. Fails if the current connection wins.
     fn is_same_link(
         &self,
         slot: Option<&Link>,
@@ -170,6 +196,12 @@ impl Peer {
                 ),
             )),
             Some(link) if incarnation > link.incarnation => Ok(false),
+            Some(_) if candidate.hello.moves_link() => {
+                if candidate.dialled_by == self.id && self.has_precedence.load(Ordering::Relaxed) {
+                    return Err(Close::ours(Code::Superseded, "the link is being moved already"));
+                }
+                Ok(true)
+            }
             Some(link) => {
                 // Both were dialled before either side could know of the other's connection.
                 let at_once = link.dialled_by != candidate.dialled_by
@@ -216,6 +248,7 @@ impl Peer {
             bulk_in: None,
             bulk_out: None,
             bulk_to: None,
+            draining: Vec::new(),
             installed: paxos_env::time::now(),
         };
 
@@ -223,13 +256,13 @@ impl Peer {
         let mut events = Vec::with_capacity(2);
         let mut closing = None;
         match old {
-            Some(mut old) if same_link => {
-                link.number = old.number;
-                link.gate = Arc::clone(&old.gate);
-                link.bulk_in = old.bulk_in.take();
-                link.bulk_out = old.bulk_out.take();
-                link.bulk_to = old.bulk_to.take();
-                retire(old.connection);
+            Some(old) if same_link => {
+                let replaced = link.take_over(old);
+                if candidate.hello.moves_link() {
+                    link.drain(replaced, limits);
+                } else {
+                    retire(replaced);
+                }
             }
             old => {
                 if let Some(old) = old {
@@ -296,7 +329,7 @@ impl Peer {
         self.lost(number, close, inbox);
     }
 
-    /// Closes the bulk connections whose key is no longer valid.
+    /// Closes the bulk and draining connections whose key is no longer valid.
     pub(crate) fn cut_bulk(&self, close: &Close, is_known: impl Fn(Option<&KeyPin>) -> bool) {
         let mut slot = self.link();
         let Some(link) = &mut *slot else { return };
@@ -305,6 +338,9 @@ impl Peer {
             if let Some(connection) = place.take_if(unknown) {
                 connection.close(close.code.unwrap_or(Code::Protocol), &close.text);
             }
+        }
+        for connection in link.draining.iter().filter(|old| !is_known(old.key().as_ref())) {
+            connection.close(close.code.unwrap_or(Code::Protocol), &close.text);
         }
     }
 
@@ -324,8 +360,8 @@ impl Peer {
         }
 
         link.connection.close(code, text);
-        if let Some(bulk) = link.bulk_in {
-            bulk.close(code, text);
+        for connection in link.bulk_in.iter().chain(&link.draining) {
+            connection.close(code, text);
         }
         if let Some(task) = link.bulk_out {
             task.abort();
@@ -336,9 +372,13 @@ impl Peer {
 
 /// Closes a superseded connection after a grace period for frames in flight.
 pub(crate) fn retire(connection: Connection) {
+    close_after(connection, SUPERSEDED_GRACE);
+}
+
+fn close_after(connection: Connection, grace: Duration) {
     tracing::debug!(remote = %connection.remote_address(), "connection superseded");
     tokio::spawn(async move {
-        tokio::time::sleep(SUPERSEDED_GRACE).await;
+        tokio::time::sleep(grace).await;
         connection.close(Code::Superseded, "superseded by another connection");
     });
 }

@@ -28,6 +28,7 @@ use crate::dialler::Dialler;
 use crate::error::QuicError;
 use crate::handshakes::Handshakes;
 use crate::limits::Limits;
+use crate::paths::{LinkPath, Paths};
 use crate::resolve::Resolver;
 use crate::stream_carrier::{BoxFuture, CustomCarrier, Socket};
 use crate::tcp::{self, NO_ADDRESS, ReverseSockets, Target};
@@ -45,6 +46,7 @@ pub(crate) struct Port {
     has_custom_fallback: bool,
     limits: Limits,
     handshakes: Arc<Handshakes>,
+    pub(crate) paths: Paths,
     pub(crate) resolver: Resolver,
     pub(crate) dialler: Dialler,
     /// Takes control connections, and all others until `replicas` is set.
@@ -84,6 +86,15 @@ pub(crate) enum Route<'a> {
     Stream(Target<'a>),
 }
 
+impl Route<'_> {
+    fn path(&self, paths: &Paths) -> LinkPath {
+        match self {
+            Self::Quic(..) => LinkPath::Quic,
+            Self::Stream(target) => paths.of_socket(target.remote()),
+        }
+    }
+}
+
 impl fmt::Debug for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Port").field("carriers", &self.carriers).finish_non_exhaustive()
@@ -93,10 +104,15 @@ impl fmt::Debug for Port {
 impl Port {
     pub(crate) fn new(
         carriers: Vec<Carrier>,
+        spare: Option<Carrier>,
         custom: Option<CustomCarrier>,
         limits: Limits,
     ) -> Self {
+        // The carrier of a simulated process stands for TCP.
+        let is_custom = custom.is_some() && !paxos_env::is_simulated();
+        let streams = if is_custom { LinkPath::Carrier } else { LinkPath::Tcp };
         Self {
+            paths: Paths::new(&carriers, spare, streams),
             carriers,
             custom,
             has_custom_fallback: false,
@@ -287,16 +303,31 @@ impl Port {
         }
     }
 
-    /// Calls `attempt` with the routes, each with a head start on the next, until one succeeds. A
-    /// member with a custom carrier tries TCP after all of them have failed.
-    async fn try_routes<'a, C, A: Future<Output = Result<C, Close>>>(
+    /// Dials `address` only over `paths`. It takes no turn, because other callers would share its
+    /// failure although another path may work for them.
+    pub(crate) async fn dial_over<'a, C, A: Future<Output = Result<C, Close>>>(
         &'a self,
         address: &'a str,
-        routes: Vec<Route<'a>>,
+        paths: &[LinkPath],
         attempt: impl Fn(Route<'a>) -> A,
     ) -> Result<C, Close> {
+        let mut routes = self.routes(address, self.remotes(address).await?);
+        routes.retain(|route| {
+            paths.contains(&route.path(&self.paths))
+                && !matches!(route, Route::Stream(Target::Reverse(..)))
+        });
+        self.race(routes, attempt).await?
+    }
+
+    /// Calls `attempt` with the routes, each with a head start on the next, until a node answers.
+    /// The inner error is its refusal.
+    async fn race<'a, C, A: Future<Output = Result<C, Close>>>(
+        &self,
+        routes: Vec<Route<'a>>,
+        attempt: impl Fn(Route<'a>) -> A,
+    ) -> Result<Result<C, Close>, Close> {
         if *self.is_closed.borrow() {
-            return Err(Close::lost("this process has closed its port"));
+            return Ok(Err(Close::lost("this process has closed its port")));
         }
 
         let is_fallback = !self.has(Carrier::Tcp);
@@ -319,10 +350,26 @@ impl Port {
         }
 
         let unresolved = || Close::lost("its name resolves to nothing");
-        let failure = match dial::race(attempts).await {
+        dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))
+    }
+
+    /// Tries the routes. A member with a custom carrier tries TCP after all of them have failed.
+    async fn try_routes<'a, C, A: Future<Output = Result<C, Close>>>(
+        &'a self,
+        address: &'a str,
+        routes: Vec<Route<'a>>,
+        attempt: impl Fn(Route<'a>) -> A,
+    ) -> Result<C, Close> {
+        let (last, first) =
+            routes.into_iter().partition(|route| self.paths.comes_last(route.path(&self.paths)));
+        let failure = match self.race(first, &attempt).await {
             Ok(answer) => return answer,
-            Err(close) => close.unwrap_or_else(unresolved),
+            Err(close) => close,
         };
+        if let Ok(answer) = self.race(last, &attempt).await {
+            return answer;
+        }
+
         let may_fall_back = self.has_custom_fallback
             && self.replicas.get().is_some()
             && self.custom.as_ref().is_some_and(|custom| custom.allows_tcp_fallback(address));
@@ -397,7 +444,7 @@ mod tests {
     /// Returns whether a member tries TCP after its carrier has failed. It opens no socket.
     async fn falls_back(listen: &str, address: &str) -> bool {
         let custom = Some(CustomCarrier::new(Silent));
-        let port = Port::new(vec![Carrier::Tcp], custom, Limits::default());
+        let port = Port::new(vec![Carrier::Tcp], None, custom, Limits::default());
         let port = port.with_fallback_for(listen);
         let handler: Handler = Box::new(|_| Box::pin(async {}));
         port.replicas.get_or_init(|| handler);

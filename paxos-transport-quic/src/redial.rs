@@ -77,9 +77,20 @@ async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
         return Ok(());
     }
 
-    let _guard = CloseIfRemoved { shared, peer, connection: &connection };
+    greet(shared, peer, &connection, 0).await
+}
+
+/// Sends a Hello with these `features` on a new main connection, and closes it if that fails.
+pub(crate) async fn greet(
+    shared: &Arc<Shared>,
+    peer: &Arc<Peer>,
+    connection: &Connection,
+    features: u64,
+) -> Result<(), Close> {
+    let _guard = CloseIfRemoved { shared, peer, connection };
     let limit = shared.limits.handshake_timeout;
-    let greeted = timeout(limit, hello::handshake_outgoing(shared, peer, &connection)).await;
+    let greeted =
+        timeout(limit, hello::handshake_outgoing(shared, peer, connection, features)).await;
     let result = greeted.unwrap_or_else(|_| {
         Err(Close::ours(
             Code::Timeout,

@@ -26,6 +26,7 @@ use crate::connection::Connection;
 use crate::identity::Identity;
 use crate::inbox::Inbox;
 use crate::limits::Limits;
+use crate::paths::LinkPath;
 use crate::peer::{Candidate, Installed, Peer};
 use crate::port::Port;
 use crate::resolve::Resolver;
@@ -212,6 +213,14 @@ impl Shared {
         self.inherits_addresses()
             && id < self.replica
             && roster.addresses(id) == roster.addresses(self.replica)
+    }
+
+    pub(crate) fn path_of(&self, connection: &Connection) -> LinkPath {
+        match (&self.port, connection) {
+            (Some(port), _) => port.paths.of_connection(connection),
+            (None, Connection::Quic(_)) => LinkPath::Quic,
+            (None, Connection::Tcp(_)) => LinkPath::Tcp,
+        }
     }
 
     pub(crate) fn peer(&self, id: ReplicaId) -> Option<Arc<Peer>> {

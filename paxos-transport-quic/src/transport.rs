@@ -33,13 +33,14 @@ use crate::identity::{Form, Identity};
 use crate::inbox::{Outlet, StopOnDrop};
 use crate::listen::{ListenSpec, Listeners};
 use crate::options::QuicOptions;
+use crate::paths::LinkPath;
 use crate::peer::Peer;
 use crate::port::Handler;
 use crate::shared::{Entry, Shared};
 use crate::tcp;
 use crate::tls::{self, FormerMembers, Roster, SharedRoster, Trust};
 use crate::wire::Code;
-use crate::{endpoint, hello, port_links, redial, wire};
+use crate::{endpoint, hello, moving, port_links, redial, wire};
 
 /// Carries frames between replicas over QUIC, or over the configured [`QuicOptions::carrier`].
 pub struct QuicTransport {
@@ -80,6 +81,11 @@ pub struct LinkStatus {
     pub round_trip: Option<core::time::Duration>,
     /// QUIC's count of lost packets, or `None` over TCP.
     pub packets_lost: Option<u64>,
+    /// What its main connection runs on.
+    pub path: LinkPath,
+    /// A path that is not the port's own, and on which it still has a connection of any kind.
+    #[doc(hidden)]
+    pub foreign_path: Option<LinkPath>,
 }
 
 impl fmt::Debug for QuicTransport {
@@ -400,6 +406,14 @@ impl QuicHandle {
         }
     }
 
+    /// Moves the link to `member` to one of the port's own paths, with no loss of frames. A member
+    /// of release 0.1.7 or earlier would take that for a new link. One call at a time per member.
+    #[doc(hidden)]
+    pub async fn move_link(&self, member: ReplicaId) -> Result<(), String> {
+        let Some(peer) = self.shared.peer(member) else { return Ok(()) };
+        Box::pin(moving::move_link(&self.shared, &peer)).await.map_err(|close| close.text)
+    }
+
     /// Also dials `member` at `address`, in place of any address suggested earlier.
     pub fn suggest_address(&self, member: ReplicaId, address: &str) {
         self.shared.roster.suggest(member, address.to_owned());
@@ -427,6 +441,7 @@ impl QuicHandle {
     /// Returns the links that are up, ordered by peer id.
     pub fn links(&self) -> Vec<LinkStatus> {
         let peers = self.shared.peers.read().expect("no holder of this lock panics");
+        let port = self.shared.port.as_ref();
         let status = |entry: &Entry| {
             let slot = entry.peer.link();
             let link = slot.as_ref()?;
@@ -438,6 +453,8 @@ impl QuicHandle {
                 remote: link.connection.remote_address(),
                 round_trip,
                 packets_lost,
+                path: self.shared.path_of(&link.connection),
+                foreign_path: port.and_then(|port| moving::foreign_path(&port.paths, link)),
             })
         };
         peers.values().filter_map(status).collect()

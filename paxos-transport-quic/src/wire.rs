@@ -150,6 +150,9 @@ impl fmt::Display for Versions {
     }
 }
 
+/// In a Hello, asks to continue the existing link on this connection. In the answer, confirms that.
+pub(crate) const FEATURE_MOVE: u64 = 1;
+
 /// Each side's first message, which identifies it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
@@ -162,6 +165,10 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
+    pub(crate) fn moves_link(&self) -> bool {
+        self.features & FEATURE_MOVE != 0
+    }
+
     pub(crate) fn encode(&self, greeting: Greeting) -> Vec<u8> {
         let channel = match greeting {
             Greeting::Hello => CHANNEL_HELLO,

@@ -15,6 +15,7 @@ mod dialling;
 mod options;
 mod recheck;
 mod stream;
+mod switching;
 
 use core::fmt;
 use std::net::SocketAddr;
@@ -47,6 +48,7 @@ use crate::expiry::ExpiryWatch;
 use crate::handshakes::Handshakes;
 use crate::identity::Identity;
 use crate::limits::Limits;
+use crate::paths::LinkPath;
 use crate::port::{Port, Route};
 use crate::resolve::Resolver;
 use crate::send_errors::SendErrors;
@@ -289,9 +291,19 @@ impl ControlEndpoint {
     /// Opens a stream to the process at `address` (`host:port`), trying all of the host's IP
     /// addresses. The other side may not see the stream before something is written to it.
     pub async fn connect(&self, address: &str) -> Result<Box<dyn ClientLink>, DialError> {
+        self.open_stream(address, None).await
+    }
+
+    /// Dials only the given paths, or else all that there are.
+    async fn open_stream(
+        &self,
+        address: &str,
+        only: Option<&[LinkPath]>,
+    ) -> Result<Box<dyn ClientLink>, DialError> {
         let credentials = self.credentials();
         let recheck = Recheck::new(credentials, Some(bind::host_of(address)));
-        let (connection, stream) = self.dial(credentials, address).await.map_err(DialError)?;
+        let (connection, stream) =
+            self.dial(credentials, address, only).await.map_err(DialError)?;
 
         tokio::spawn(recheck.run(connection));
         Ok(stream)
@@ -301,7 +313,8 @@ impl ControlEndpoint {
     /// accepted at present. It sends no request.
     pub async fn secret_in_use(&self, address: &str) -> Result<SecretInUse, DialError> {
         let credentials = self.credentials().accepting_both_secrets();
-        let (connection, stream) = self.dial(&credentials, address).await.map_err(DialError)?;
+        let (connection, stream) =
+            self.dial(&credentials, address, None).await.map_err(DialError)?;
 
         let certificates = connection.certificates;
         let no_key = || DialError(Close::lost("it presented no key"));
@@ -310,24 +323,37 @@ impl ControlEndpoint {
         Ok(SecretInUse { key, is_previous: verified.is_err() })
     }
 
-    async fn dial(&self, credentials: &ClusterCredentials, address: &str) -> Dialled {
-        match (self.dial_as(credentials, address).await, credentials.accepted_previous()) {
+    async fn dial(
+        &self,
+        credentials: &ClusterCredentials,
+        address: &str,
+        only: Option<&[LinkPath]>,
+    ) -> Dialled {
+        match (self.dial_as(credentials, address, only).await, credentials.accepted_previous()) {
             // An older release looks only at the first certificate.
             (Err(close), Some(previous)) if close.by_peer && close.is_refusal() => {
-                self.dial_as(previous, address).await.map_err(|_| close)
+                self.dial_as(previous, address, only).await.map_err(|_| close)
             }
             (dialled, _) => dialled,
         }
     }
 
-    async fn dial_as(&self, credentials: &ClusterCredentials, address: &str) -> Dialled {
+    async fn dial_as(
+        &self,
+        credentials: &ClusterCredentials,
+        address: &str,
+        only: Option<&[LinkPath]>,
+    ) -> Dialled {
         let trust = Trust::Node { credentials: credentials.clone(), host: bind::host_of(address) };
         let config = tls::dial_tls(credentials.identity(), trust, tls::ALPN_CONTROL);
         let config = config.map_err(|error| Close::lost(error.to_string()))?;
 
+        let attempt = |route| self.dial_route(config.clone(), route);
         // Boxed, so that the futures of all callers stay small.
-        let dialling: BoxFuture<'_, _> =
-            Box::pin(self.port().dial(address, |route| self.dial_route(config.clone(), route)));
+        let dialling: BoxFuture<'_, _> = match only {
+            Some(paths) => Box::pin(self.port().dial_over(address, paths, attempt)),
+            None => Box::pin(self.port().dial(address, attempt)),
+        };
         dialling.await
     }
 

@@ -20,6 +20,9 @@ pub struct ControlOptions {
     pub carriers: Vec<Carrier>,
     /// A carrier that takes the place of TCP.
     pub custom: Option<CustomCarrier>,
+    /// The one of `carriers` that is there only for members that have yet to switch transport.
+    #[doc(hidden)]
+    pub spare: Option<Carrier>,
 }
 
 impl ControlOptions {
@@ -38,6 +41,6 @@ impl ControlOptions {
         if carriers.is_empty() {
             carriers.push(if self.custom.is_some() { Carrier::Tcp } else { Carrier::Quic });
         }
-        Ok(Port::new(carriers, self.custom.clone(), self.limits.clone()))
+        Ok(Port::new(carriers, self.spare, self.custom.clone(), self.limits.clone()))
     }
 }

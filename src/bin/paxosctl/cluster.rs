@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::args::ManyNodes;
 use crate::ask::{self, RequestError};
+use crate::links::link_notes;
 use crate::outcome::{Failure, print_line};
 use crate::status::{disconnected_alarm, format_duration, node_notes, version_notes};
 use crate::{health, nodes};
@@ -210,6 +211,7 @@ fn notes(report: &ClusterReport) -> Vec<String> {
     notes
         .extend(report.cluster.map(|cluster| format!("cluster {cluster}{name}, at level {level}")));
     notes.extend(version_notes(versions));
+    notes.extend(link_notes(statuses.iter().copied()));
     notes.extend(report.leader.map(|leader| format!("{leader} leads")));
     let drained = answered().filter(|node| node.is_drained).map(|node| node.status.replica);
     notes.extend(drained.map(|id| format!("{id} is drained, until paxosctl undrain or a restart")));

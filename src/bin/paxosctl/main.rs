@@ -23,6 +23,7 @@ mod dump;
 mod export;
 mod groups;
 mod health;
+mod links;
 mod log;
 mod members;
 mod metrics;

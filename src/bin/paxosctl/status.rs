@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
+use crate::links::link_notes;
 use crate::outcome::{Failure, print_line};
 use crate::{cluster, nodes};
 
@@ -235,6 +236,7 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
     } else {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
         notes.extend(version_notes(reports().map(|report| (report.replica, &*report.release))));
+        notes.extend(link_notes(reports().map(|report| &**report)));
         notes.extend(cluster_notes(answered));
     }
 

@@ -30,7 +30,7 @@ use crate::operations::admin::health::HealthReport;
 use crate::operations::admin::prometheus;
 use crate::operations::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
-    StatusReport, TransferReport, TrimReport,
+    StatusReport, TransferReport, TransportReport, TrimReport,
 };
 use crate::operations::admin::trial;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode, Request};
@@ -80,6 +80,8 @@ pub(crate) trait Forward: Send + Sync {
         hosts: Vec<ReplicaId>,
         step: DecommissionStep,
     ) -> BoxFuture<'_, Result<DecommissionReport, String>>;
+    /// Returns what each of the node's links runs on.
+    fn links(&self) -> Vec<TransportReport>;
     /// Returns the other groups, if the node is group 0 of a host.
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>>;
 }
@@ -299,6 +301,7 @@ impl Handler {
         let slow_write = self.shared.published(|published| published.progress.slowness.write);
         StatusReport {
             slow_write,
+            links: self.forward.as_ref().map(|forward| forward.links()).unwrap_or_default(),
             forwards: self.forward.is_some(),
             ..StatusReport::of(self.identity, &status, &membership, at, self.now())
         }

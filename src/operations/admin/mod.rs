@@ -75,7 +75,7 @@ pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
     GovernsReport, JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport,
     QuorumReport, RaiseReport, RepairReport, SnapshotReport, StatusReport, TransferReport,
-    TrimReport,
+    TransportReport, TrimReport,
 };
 pub use rule::{RuleRequest, RuleTextError, WeightRequest};
 pub use serve::AdminServing;

@@ -84,6 +84,10 @@ pub struct StatusReport {
     /// The peers with which heartbeats flow in both directions.
     #[serde(with = "plain")]
     pub connected: Vec<ReplicaId>,
+    /// What each link to another member runs on. Empty for a created group, which shares its host's
+    /// links, under the low-level API, and in release 0.1.7 or earlier.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<TransportReport>,
     /// Whether there is disk space for new commands.
     #[serde(with = "plain")]
     pub room: DiskSpace,
@@ -131,6 +135,17 @@ pub struct StatusReport {
     /// Whether the node passes membership changes and transfers on to the leader.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub forwards: bool,
+}
+
+/// What the link to a peer runs on.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TransportReport {
+    /// The peer.
+    #[serde(with = "plain")]
+    pub peer: ReplicaId,
+    /// `quic`, `tcp`, `carrier` or `adapter`.
+    pub transport: String,
 }
 
 /// A peer whose committed history differs from the reporting node's.
@@ -475,6 +490,7 @@ impl StatusReport {
             trimmed: status.trimmed,
             connectivity: status.connectivity,
             connected: status.connected_peers.clone(),
+            links: Vec::new(),
             room: node.room,
             slow_write: None,
             slots_in_flight: status.slots_in_flight as u64,

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - The node sees one link to each peer: that of its later incarnation, or else the adapter's.
-//! - A move between the two is a `Down` and an `Up`, because frames may be lost in it.
+//! - A link moves to the adapter without an event, because the port still delivers its frames in
+//!   flight. Any other move is a `Down` and an `Up`, because frames may be lost in it.
 //! - For a peer without a link on the port, frames and events pass to and from the adapter unchanged.
 
 use core::task::{Context, Poll};
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Released, Sent, Transport, TransportCounters, TransportEvent};
+
+use crate::service::control::links::AdapterPeers;
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Side {
@@ -41,15 +44,21 @@ pub(super) struct Bridge {
     turn: Side,
     /// The `Up` that follows the `Down` of a move.
     pending: Option<TransportEvent>,
+    on_adapter: AdapterPeers,
 }
 
 impl Bridge {
-    pub(super) fn new(adapter: Box<dyn Transport>, port: Box<dyn Transport>) -> Self {
+    pub(super) fn new(
+        adapter: Box<dyn Transport>,
+        port: Box<dyn Transport>,
+        on_adapter: AdapterPeers,
+    ) -> Self {
         Self {
             adapter: Links { transport: adapter, up: BTreeMap::new() },
             port: Links { transport: port, up: BTreeMap::new() },
             turn: Side::Adapter,
             pending: None,
+            on_adapter,
         }
     }
 
@@ -69,6 +78,16 @@ impl Bridge {
         }
     }
 
+    /// Records which side carries the frames to `peer`, for the node's status.
+    fn publish(&self, peer: ReplicaId) {
+        let mut peers = self.on_adapter.lock();
+        if self.side_of(peer) == Side::Adapter && self.adapter.up.contains_key(&peer) {
+            peers.insert(peer);
+        } else {
+            peers.remove(&peer);
+        }
+    }
+
     /// Returns what the node is told of an event.
     fn translate(&mut self, side: Side, event: TransportEvent) -> Option<TransportEvent> {
         match event {
@@ -82,6 +101,7 @@ impl Bridge {
             TransportEvent::Down { peer, .. } => {
                 let was_used = self.side_of(peer) == side;
                 self.links(side).up.remove(&peer);
+                self.publish(peer);
                 let next = self.links(side.other()).up.get(&peer).copied().filter(|_| was_used);
                 self.pending = next.map(|incarnation| TransportEvent::Up { peer, incarnation });
                 was_used.then_some(event)
@@ -97,14 +117,18 @@ impl Bridge {
         incarnation: Incarnation,
     ) -> Option<TransportEvent> {
         let before = self.side_of(peer);
-        let was_up = self.links(before).up.contains_key(&peer);
+        let earlier = self.links(before).up.get(&peer).copied();
         self.links(side).up.insert(peer, incarnation);
         // The link to an earlier incarnation is dead, even if its transport has yet to notice.
         self.links(side.other()).up.retain(|id, known| *id != peer || *known >= incarnation);
+        self.publish(peer);
 
         let now = self.side_of(peer);
+        if now != before && earlier == Some(incarnation) {
+            return None;
+        }
         let up = TransportEvent::Up { peer, incarnation: self.links(now).up[&peer] };
-        if was_up && now != before {
+        if earlier.is_some() && now != before {
             self.pending = Some(up);
             let reason = "its link moves to another transport".to_owned();
             return Some(TransportEvent::Down { peer, reason });
@@ -229,8 +253,12 @@ mod tests {
         let new = Incarnation::new(2, 0);
         let adapter = MemoryNetwork::new();
         let port = MemoryNetwork::new();
-        let mut bridge =
-            Bridge::new(Box::new(adapter.transport(own)), Box::new(port.transport(own)));
+        let peers = AdapterPeers::default();
+        let mut bridge = Bridge::new(
+            Box::new(adapter.transport(own)),
+            Box::new(port.transport(own)),
+            peers.clone(),
+        );
         bridge.start(old);
         let link = |network: &MemoryNetwork, incarnation| {
             let mut peer = network.transport(ReplicaId::new(2));
@@ -251,8 +279,10 @@ mod tests {
         assert!(changes(&mut bridge).is_empty());
 
         let on_adapter = link(&adapter, new);
-        assert_eq!(changes(&mut bridge), [None, Some(new)]);
+        assert!(changes(&mut bridge).is_empty(), "a `Down` would fail the forwarded requests");
+        assert_eq!(peers.lock().len(), 1);
         drop(on_adapter);
         assert_eq!(changes(&mut bridge), [None, Some(new)]);
+        assert!(peers.lock().is_empty());
     }
 }

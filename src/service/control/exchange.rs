@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::io;
 
 use paxos_core::port::ClientLink;
-use paxos_transport_quic::ControlEndpoint;
+use paxos_transport_quic::{ControlEndpoint, LinkPath};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
@@ -37,6 +37,20 @@ pub(crate) async fn describe(
             endpoint.keep_idle(address, dialled, link);
             Ok(*description)
         }
+        other => Err(failure(other).to_string()),
+    }
+}
+
+/// Like [`describe`], on a new connection that runs on one of `paths`.
+pub(crate) async fn describe_over(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    paths: &[LinkPath],
+) -> Probe {
+    let link = endpoint.connect_over(address, paths).await.map_err(|error| error.to_string())?;
+    let request = Request::Describe { member: None, caller: None };
+    match ask(link, &request, endpoint.limits().handshake_timeout * 2).await {
+        Ok((Response::Description(description), _)) => Ok(*description),
         other => Err(failure(other).to_string()),
     }
 }

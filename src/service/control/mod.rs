@@ -7,6 +7,7 @@ mod bridge;
 pub(super) mod calls;
 pub(super) mod certificates;
 pub(super) mod exchange;
+pub(super) mod links;
 pub(super) mod network;
 pub(super) mod peers;
 pub(super) mod stream;

@@ -6,11 +6,12 @@ use std::io::ErrorKind;
 use paxos_core::port::{Format, Transport};
 use paxos_transport_quic::{
     Carrier, ClusterCredentials, ControlEndpoint, ControlListener, ControlOptions, Identity,
-    QuicError, QuicHandle, QuicOptions, QuicTransport,
+    QuicError, QuicOptions, QuicTransport,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::service::control::bridge::Bridge;
+use crate::service::control::links::{AdapterPeers, PeerLinks};
 use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
 use crate::settings::Settings;
@@ -66,6 +67,7 @@ pub(crate) async fn bind(
         tracing::info!("also listening on {extra}, for members that have yet to switch transport");
         let mut options = options.clone();
         options.carriers = both.to_vec();
+        options.spare = Some(extra);
         match bind_when_free(listen, &peers, &opened.key, credentials, &options).await {
             Ok(bound) => return Ok(bound),
             Err(error) => tracing::warn!(%error, "cannot also listen on {extra}"),
@@ -96,13 +98,14 @@ fn is_in_use(error: &QuicError) -> bool {
 }
 
 /// Creates the transport between replicas: links on the node's port, and the program's adapter if
-/// it has one. The handle is that of the former.
+/// it has one.
 pub(crate) async fn transport(
     endpoint: &ControlEndpoint,
     settings: &Settings,
     key: &Identity,
     format: &Format,
-) -> Result<(Box<dyn Transport>, QuicHandle), ServiceError> {
+) -> Result<(Box<dyn Transport>, PeerLinks), ServiceError> {
+    let on_adapter = AdapterPeers::default();
     let options = || QuicOptions::new(format, key.clone()).control(endpoint);
     if let Some(open) = &settings.adapters.transport {
         let failed =
@@ -113,11 +116,11 @@ pub(crate) async fn transport(
         transport.set_members(&members);
 
         let port = QuicTransport::new(options().dial_on_request())?;
-        let handle = port.handle();
-        return Ok((Box::new(Bridge::new(transport, Box::new(port))), handle));
+        let links = PeerLinks { port: port.handle(), on_adapter: on_adapter.clone() };
+        return Ok((Box::new(Bridge::new(transport, Box::new(port), on_adapter)), links));
     }
 
     let transport = QuicTransport::new(options())?;
-    let handle = transport.handle();
-    Ok((Box::new(transport), handle))
+    let links = PeerLinks { port: transport.handle(), on_adapter };
+    Ok((Box::new(transport), links))
 }

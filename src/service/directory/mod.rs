@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::backup::state_files::delete;
 use crate::service::directory::held_groups::HeldGroups;
-use crate::service::directory::transport_change::TransportChange;
+pub(crate) use crate::service::directory::transport_change::TransportChange;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Origin, Source, wall_millis};

@@ -220,7 +220,12 @@ fn with_current_origin(record: Record, format: &Format, directory: &Directory) -
 fn transport_change(settings: &Settings, stored: &Record) -> Option<TransportChange> {
     let before = stored.transports.as_deref();
     let now = Transports::of(settings);
-    TransportChange::at_start(stored.transport_change, &stored.transport, before, &now)
+    let protocols = transport_names(settings, stored.transport.clone());
+    TransportChange::at_start(
+        stored.transport_change,
+        (before, &stored.transport),
+        (&now, &protocols),
+    )
 }
 
 /// Returns the configured carriers, or else the `stored` ones.

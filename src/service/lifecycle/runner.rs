@@ -421,14 +421,14 @@ impl Runner {
         let (storage, scrubber) =
             storage::open(&self.opened.directory, &self.settings, format, launch.has_catalog())
                 .await?;
-        let (transport, handle) = network::transport(
+        let (transport, links) = network::transport(
             &self.parts.state.endpoint,
             &self.settings,
             &self.opened.key,
             format,
         )
         .await?;
-        self.parts.members.transport.get_or_init(|| handle);
+        self.parts.state.links.get_or_init(|| links);
 
         let (running, groups) = launch.start(&self.settings, storage, transport).await?;
         let state = &self.parts.state;
@@ -460,8 +460,7 @@ impl Runner {
             switch.clone(),
             self.settings.clone(),
         ));
-        let members = Arc::clone(&self.parts.members);
-        self.tasks.spawn(TransportCheck::new(members, &self.settings, &self.opened).run());
+        self.tasks.spawn(TransportCheck::new(Arc::clone(state), &self.opened).run());
         if !state.is_host {
             self.tasks.spawn(Arc::clone(groups).keep_main_group_drained());
             let directory = Arc::clone(&self.opened.directory);

@@ -8,8 +8,11 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
 
-use crate::operations::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
+use crate::operations::admin::{
+    DecommissionReport, DecommissionStep, Forward, GroupAdmin, TransportReport,
+};
 use crate::runtime::status::Changed;
+use crate::service::control::links::PeerLinks;
 use crate::service::membership::{decommission, forward};
 use crate::service::state::State;
 
@@ -36,6 +39,12 @@ impl Forward for AdminForward {
     ) -> BoxFuture<'_, Result<DecommissionReport, String>> {
         let running = async move { decommission::run(&self.0, &hosts, step).await };
         running.map(|result| result.map_err(|error| error.to_string())).boxed()
+    }
+
+    fn links(&self) -> Vec<TransportReport> {
+        let transports = self.0.links.get().map(PeerLinks::transports).unwrap_or_default();
+        let report = |(peer, transport)| TransportReport { peer, transport };
+        transports.into_iter().map(report).collect()
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {

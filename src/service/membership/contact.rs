@@ -200,7 +200,7 @@ async fn examine(
         rivals::learn_from_member(&members.disputes, node).await;
         note_location(members, view, node, address);
         newcomers::admit(state, view, their_view);
-        transports::link_on_port(members, view, node);
+        transports::link_on_port(state, view, node);
 
         // A name that leads to a connected member is no exception: it may be corrected at any time.
         let is_contested = state.discovery.known().contest.is_some();
@@ -232,8 +232,8 @@ fn note_location(members: &Members, view: &View, node: &Description, address: &s
     if !members.state.connected().contains(&member.id) {
         members.state.discovery.known().unlinked.insert(address.to_owned());
     }
-    if let Some(transport) = members.transport.get() {
-        transport.suggest_address(member.id, address);
+    if let Some(links) = members.state.links.get() {
+        links.port.suggest_address(member.id, address);
     }
 }
 

@@ -26,7 +26,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use paxos_core::ids::ReplicaId;
-use paxos_transport_quic::QuicHandle;
 
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::lineage::Disputes;
@@ -63,8 +62,6 @@ pub(crate) struct Members {
     /// Lets the leader add one node at a time.
     admitting: tokio::sync::Mutex<()>,
     pub(crate) screen: OnceLock<JoinScreen>,
-    /// The links on the node's port. Set when the replica starts.
-    pub(crate) transport: OnceLock<QuicHandle>,
 }
 
 impl Members {
@@ -79,7 +76,6 @@ impl Members {
             rotation: Rotation::default(),
             admitting: tokio::sync::Mutex::default(),
             screen: OnceLock::new(),
-            transport: OnceLock::new(),
         }
     }
 

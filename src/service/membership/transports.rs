@@ -1,48 +1,51 @@
-//! Members whose carrier or transport adapter is not this node's: links to them, and the warning.
+//! Members whose transport is not this node's: links to them, their move, and the warning.
+//!
+//! Once no member warns, no connection between members runs on the old path, or depends on it.
 //!
 //! # Invariants
 //!
 //! - A node with an adapter dials a link on its port only because of a member's answer, never
 //!   because the adapter is silent.
-//! - A change that needs a second listener ends only once every member has answered over the new
-//!   transport. Any other change does not wait for a member that is down.
+//! - A switch ends only once every member has left the old transport, has answered over the new
+//!   one, and has no connection to this node on another. The node warns from its start until then.
+//! - A change that may be only an upgrade or a renamed type does not wait for a member that is down.
+//! - A link that runs on another path than this node's own is moved or reported, also after a switch.
 
 use core::time::Duration;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use paxos_core::membership::Member;
-use paxos_transport_quic::{ControlEndpoint, ControlOptions};
+use paxos_transport_quic::{Carrier, LinkPath};
 use tokio::time::sleep;
 
 use crate::base::problem::Problem;
 use crate::service::blocking::blocking;
-use crate::service::control::{exchange, network};
+use crate::service::control::exchange;
+use crate::service::control::links::PeerLinks;
 use crate::service::directory::opened::Opened;
-use crate::service::directory::{Directory, Record};
+use crate::service::directory::{Directory, Record, TransportChange};
 use crate::service::error::ServiceError;
-use crate::service::membership::Members;
 use crate::service::protocol::description::{Description, View};
 use crate::service::reporter::Reporter;
-use crate::service::state::Phase;
-use crate::settings::Settings;
+use crate::service::state::{Phase, State};
 
 const MISMATCH: &str = "transport_mismatch";
-const REMEDY: &str = "restart the other nodes with the same transport, each once all are ready. If \
-    this node is not linked to a running member, check the adapter and the firewall, or roll this \
-    node back and switch in two rounds, as docs/transports.md describes";
+const REMEDY: &str = "keep the old transport open, and restart the other nodes with this node's, \
+    each once all are ready. If a member that has it stays on the old one or has no link, check the \
+    new transport and the firewall, or switch back, as docs/transports.md describes";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Dials the member `node` on the port if it lacks this node's adapter, or has removed this node.
 /// In the second case it answers with the removal notice (rule M11).
-pub(super) fn link_on_port(members: &Members, own: &View, node: &Description) {
-    let Some(adapter) = &members.state.discovery.transports.adapter else { return };
-    let Some((port, theirs)) = members.transport.get().zip(node.view()) else { return };
+pub(super) fn link_on_port(state: &State, own: &View, node: &Description) {
+    let Some(adapter) = &state.discovery.transports.adapter else { return };
+    let Some((links, theirs)) = state.links.get().zip(node.view()) else { return };
 
     let has_adapter = node.transports().and_then(|its| its.adapter.as_ref()) == Some(adapter);
-    let is_connected = members.state.connected().contains(&theirs.replica);
+    let is_connected = state.connected().contains(&theirs.replica);
     if has_removed(theirs, own) || !(has_adapter || is_connected) {
-        port.dial(theirs.replica);
+        links.port.dial(theirs.replica);
     }
 }
 
@@ -50,107 +53,158 @@ fn has_removed(theirs: &View, own: &View) -> bool {
     theirs.membership.epoch() >= own.membership.epoch() && !theirs.membership.contains(own.replica)
 }
 
-/// Compares the members' transports with this node's.
+/// This node's link to one member.
+struct Link {
+    /// Whether heartbeats flow in both directions.
+    is_connected: bool,
+    is_on_port: bool,
+    is_on_adapter: bool,
+    /// A path that is not this node's own, and that the link still uses.
+    foreign_path: Option<LinkPath>,
+}
+
+/// Compares the members' transports with this node's, and moves the links to it.
 pub(crate) struct TransportCheck {
-    members: Arc<Members>,
+    state: Arc<State>,
     directory: Arc<Directory>,
-    /// During a change, the options for dialling over the new transport alone.
-    change: Option<ControlOptions>,
-    needs_listener: bool,
+    change: Option<TransportChange>,
+    /// Whether dials no longer race the spare path against the own ones.
+    is_spare_last: bool,
 }
 
 impl TransportCheck {
-    pub(crate) fn new(members: Arc<Members>, settings: &Settings, opened: &Opened) -> Self {
-        let change = opened.record.transport_change.map(|_| {
-            let mut options = network::options(settings);
-            options.carriers =
-                opened.record.transport.iter().flat_map(|name| name.parse()).collect();
-            options
-        });
-        let needs_listener =
-            opened.record.transport_change.is_some_and(|change| change.needs_listener);
-        Self { members, directory: Arc::clone(&opened.directory), change, needs_listener }
+    pub(crate) fn new(state: Arc<State>, opened: &Opened) -> Self {
+        let directory = Arc::clone(&opened.directory);
+        let change = opened.record.transport_change;
+        let check = Self { state, directory, change, is_spare_last: false };
+        if change.is_some_and(TransportChange::is_switch) {
+            check.warn("it has yet to check the other members");
+        }
+        check
     }
 
-    /// Runs during a change, and for as long as the node has an adapter.
+    /// Runs during a change, and for as long as a link can run on another transport.
     pub(crate) async fn run(mut self) {
-        let state = Arc::clone(&self.members.state);
-        let own = &state.discovery.transports;
+        let state = Arc::clone(&self.state);
+        let may_differ =
+            state.discovery.transports.adapter.is_some() || state.endpoint.has_other_paths();
         let mut reporter = Reporter::default();
-        let mut had_differences = false;
-        while self.change.is_some() || own.adapter.is_some() {
+        let mut had_differences = self.change.is_some_and(TransportChange::is_switch);
+        while self.change.is_some() || may_differ {
             sleep(CHECK_INTERVAL).await;
-            let differences = match self.check().await {
-                Ok(differences) => differences,
-                Err(error) => {
-                    reporter.warn(&format!("cannot finish the change of transport: {error}"));
-                    continue;
-                }
-            };
+            // Before that the membership may be outdated, and the runner may still write the record.
+            let is_serving = matches!(*state.phase.borrow(), Phase::Serving);
+            let Some(differences) = self.differences(is_serving).await else { continue };
 
-            // A member that has just started gets one interval to link.
-            if differences.is_empty() {
-                state.problems.clear(MISMATCH);
-            } else if had_differences {
-                let cause = format!("this node uses {own}, but {}", differences.join("; "));
-                state.problems.report(Problem::warning(MISMATCH, cause, REMEDY));
+            if !differences.is_empty() {
+                // A member that has just started gets one interval to link.
+                if had_differences {
+                    self.warn(&differences.join("; "));
+                }
+                had_differences = true;
+                continue;
             }
-            had_differences = !differences.is_empty();
+
+            if is_serving && let Err(error) = self.finish_change().await {
+                reporter.warn(&format!("cannot finish the change of transport: {error}"));
+            }
+            if !self.change.is_some_and(TransportChange::is_switch) {
+                state.problems.clear(MISMATCH);
+                had_differences = false;
+            }
         }
     }
 
-    /// Returns a clause about each member that differs, and ends the change if none does.
-    async fn check(&mut self) -> Result<Vec<String>, ServiceError> {
-        let state = Arc::clone(&self.members.state);
-        // Before that the membership may be outdated, and the runner may still write the record.
-        let is_serving = matches!(*state.phase.borrow(), Phase::Serving);
-        let Some(view) = state.view() else { return Ok(Vec::new()) };
-        let endpoint = match self.change.clone() {
-            Some(new) => ControlEndpoint::dialer_with(state.endpoint.credentials().clone(), new)?,
-            None => state.endpoint.clone(),
-        };
+    fn warn(&self, differences: &str) {
+        let own = &self.state.discovery.transports;
+        let paths = self.state.discovery.paths.join(",");
+        let cause = format!("this node uses {own} (port: {paths}), but {differences}");
+        self.state.problems.report(Problem::warning(MISMATCH, cause, REMEDY));
+    }
+
+    /// Takes the next step of a change in which no member differs any more.
+    async fn finish_change(&mut self) -> Result<(), ServiceError> {
+        if self.change.is_none() {
+            return Ok(());
+        }
+        // The dials that are under way may still take the spare path, so one more check follows.
+        if self.state.endpoint.spare_path().is_some() && !self.is_spare_last {
+            self.state.endpoint.put_spare_path_last();
+            self.is_spare_last = true;
+            return Ok(());
+        }
+
+        let directory = Arc::clone(&self.directory);
+        blocking(move || match directory.record()? {
+            Some(stored) => directory.update(&Record { transport_change: None, ..stored }),
+            None => Ok(()),
+        })
+        .await?;
+        self.change = None;
+        self.state.problems.clear(MISMATCH);
+        tracing::info!("all members have switched to this node's transport");
+        Ok(())
+    }
+
+    /// Returns a clause about each member that differs, or `None` if the replica does not run.
+    async fn differences(&self, is_serving: bool) -> Option<Vec<String>> {
+        let state = &self.state;
+        let (view, links) = state.view().zip(state.links.get())?;
+        let has_added_carrier = state.discovery.transports.carrier.is_some()
+            && self.change.is_some_and(|change| change.needs_listener);
+        if has_added_carrier && !state.endpoint.has_carrier(Carrier::Tcp) {
+            return Some(vec!["`transport = quic` leaves the carrier unused: unset it".to_owned()]);
+        }
 
         // An upgrade from 0.1.5 or a renamed type looks like a change, so silence alone says little.
-        let counts_absent = self.change.is_some() && (self.needs_listener || !is_serving);
+        let counts_absent = self.change.is_some_and(|change| change.is_switch() || !is_serving);
+        let connected = state.connected();
+        let on_port = links.port.links();
         let mut probes = Vec::new();
-        for member in view.membership.members() {
-            probes.push(self.difference(&endpoint, &view, member, counts_absent));
+        for member in view.membership.members().filter(|member| member.id != view.replica) {
+            let port_link = on_port.iter().find(|link| link.peer == member.id);
+            let link = Link {
+                is_connected: connected.contains(&member.id),
+                is_on_port: port_link.is_some(),
+                is_on_adapter: links.on_adapter.lock().contains(&member.id),
+                foreign_path: port_link.and_then(|link| link.foreign_path),
+            };
+            if self.needs_probe(&link) {
+                probes.push(self.difference(links, &view, member, link, counts_absent));
+            }
         }
-        let answers = join_all(probes).await;
-        let differences: Vec<_> = answers.into_iter().flatten().collect();
+        Some(join_all(probes).await.into_iter().flatten().collect())
+    }
 
-        if self.change.is_some() && is_serving && differences.is_empty() {
-            let directory = Arc::clone(&self.directory);
-            blocking(move || match directory.record()? {
-                Some(stored) => directory.update(&Record { transport_change: None, ..stored }),
-                None => Ok(()),
-            })
-            .await?;
-            self.change = None;
-            tracing::info!("all members have switched to this node's transport");
-        }
-        Ok(differences)
+    fn needs_probe(&self, link: &Link) -> bool {
+        let has_adapter = self.state.discovery.transports.adapter.is_some();
+        self.change.is_some()
+            || link.foreign_path.is_some()
+            || (has_adapter && (link.is_on_port || !link.is_connected))
     }
 
     async fn difference(
         &self,
-        endpoint: &ControlEndpoint,
+        links: &PeerLinks,
         view: &View,
         member: &Member,
+        link: Link,
         counts_absent: bool,
     ) -> Option<String> {
-        let state = &self.members.state;
+        let endpoint = &self.state.endpoint;
         let id = member.id;
-        let is_changing = self.change.is_some();
-        let is_on_port = self.members.transport.get()?.links().iter().any(|link| link.peer == id);
-        let is_connected = state.connected().contains(&id);
-        if id == view.replica || (is_connected && !is_on_port && !is_changing) {
-            return None;
-        }
+        let address = member.addresses.first()?;
 
-        let node = match exchange::describe(endpoint, member.addresses.first()?, None).await {
+        // A link that the member has dialled does not show that snapshots and calls reach it.
+        let tests_own_path = self.change.is_some() || link.foreign_path.is_some();
+        let probe = if tests_own_path {
+            exchange::describe_over(endpoint, address, endpoint.own_paths()).await
+        } else {
+            exchange::describe(endpoint, address, None).await
+        };
+        let node = match probe {
             Ok(node) => node,
-            Err(error) if is_changing && is_connected => {
+            Err(error) if tests_own_path && link.is_connected => {
                 return Some(format!("{id} is linked only over another transport ({error})"));
             }
             Err(error) => {
@@ -164,17 +218,61 @@ impl TransportCheck {
             return counts_absent.then(|| format!("{id} is not at its address"));
         };
 
-        let own = &state.discovery.transports;
-        match node.transports() {
-            Some(its)
-                if its.carrier.is_some() != own.carrier.is_some()
-                    || (its.adapter != own.adapter && (is_on_port || !is_connected)) =>
-            {
-                Some(format!("{id} uses {its}"))
-            }
-            None if own.adapter.is_some() && is_on_port => Some(format!("{id} has no adapter")),
-            _ if is_connected || has_removed(theirs, view) => None,
-            _ => Some(format!("{id} is not linked, although it answers on its port")),
+        if let Some(difference) = self.compare(&node, &link, has_removed(theirs, view)) {
+            return Some(format!("{id} {difference}"));
         }
+        if node.paths().is_none() {
+            let path = self.path_of_earlier_release(address, &link).await?;
+            return Some(format!(
+                "{id} runs release 0.1.7 or earlier, which does not move its links from {path}: \
+                 restart it again once it no longer warns"
+            ));
+        }
+
+        let path = link.foreign_path?;
+        Some(match links.port.move_link(id).await {
+            Ok(()) => format!("the link to {id} is still moving from {path}"),
+            Err(error) => format!("the link to {id} has not moved from {path} ({error})"),
+        })
+    }
+
+    /// Returns how a member that has answered differs, as a clause without its subject.
+    fn compare(&self, node: &Description, link: &Link, has_removed: bool) -> Option<String> {
+        let own = &self.state.discovery.transports;
+        let own_paths = &self.state.discovery.paths;
+        let theirs = node.paths().filter(|_| self.change.is_some()).unwrap_or_default();
+        let left_path = theirs.iter().find(|path| !own_paths.contains(path));
+
+        match (node.transports(), left_path) {
+            (Some(its), _)
+                if its.carrier.is_some() != own.carrier.is_some()
+                    || (its.adapter != own.adapter && (link.is_on_port || !link.is_connected)) =>
+            {
+                Some(format!("uses {its}"))
+            }
+            (None, _) if own.adapter.is_some() && link.is_on_port => {
+                Some("has no adapter".to_owned())
+            }
+            (_, Some(path)) => Some(format!("still uses {path}")),
+            _ if has_removed => None,
+            _ if !link.is_connected => {
+                Some("is not linked, although it answers on its port".to_owned())
+            }
+            _ if own.adapter.is_some() && !link.is_on_adapter => {
+                Some("is linked on the port, not over the adapter".to_owned())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the old path, if a member that cannot move its links may still use it. Nobody would
+    /// report a link between two such members, so it counts for as long as it listens there.
+    async fn path_of_earlier_release(&self, address: &str, link: &Link) -> Option<LinkPath> {
+        if link.foreign_path.is_some() {
+            return link.foreign_path;
+        }
+        let endpoint = &self.state.endpoint;
+        let spare = endpoint.spare_path().filter(|_| self.change.is_some())?;
+        exchange::describe_over(endpoint, address, &[spare]).await.is_ok().then_some(spare)
     }
 }

@@ -123,6 +123,10 @@ impl Description {
         self.profile.as_ref()?.transports.as_deref()
     }
 
+    pub(crate) fn paths(&self) -> Option<&[String]> {
+        self.profile.as_ref()?.paths.as_deref()
+    }
+
     pub(crate) fn lineage(&self) -> Option<&Lineage> {
         self.profile.as_ref()?.lineage.as_ref()
     }

@@ -120,6 +120,10 @@ pub(crate) struct Profile {
     pub(crate) connected: Vec<ReplicaId>,
     /// `None` if it runs release 0.1.5 or earlier.
     pub(crate) transports: Option<Box<Transports>>,
+    /// What its port is configured with: `quic`, `tcp` or `carrier`. Releases that send none cannot
+    /// move a link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) paths: Option<Box<[String]>>,
     /// That of its replicas, once they run. Releases before 0.1.7 send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) incarnation: Option<u64>,

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use paxos_core::ids::ReplicaId;
 use paxos_core::port::Format;
 use paxos_env::time;
+use paxos_transport_quic::ControlEndpoint;
 use tokio::time::Instant;
 
 use crate::service::directory::lineage_store::LineageStore;
@@ -23,6 +24,8 @@ pub(crate) struct Discovery {
     pub(crate) expected_peers: usize,
     pub(crate) lineage: LineageStore,
     pub(crate) transports: Transports,
+    /// The names of the port's own paths.
+    pub(crate) paths: Vec<String>,
     only_joins: bool,
     started: Instant,
     started_at: Millis,
@@ -53,7 +56,7 @@ pub(crate) struct Known {
 }
 
 impl Discovery {
-    pub(crate) fn new(settings: &Settings, opened: &Opened) -> Self {
+    pub(crate) fn new(settings: &Settings, opened: &Opened, endpoint: &ControlEndpoint) -> Self {
         let record = &opened.record;
         let mut peers: Vec<_> = settings.peers.iter().map(|peer| canonical(peer)).collect();
         peers.sort();
@@ -71,6 +74,7 @@ impl Discovery {
             expected_peers: settings.expected_peers,
             lineage: LineageStore::new(&opened.directory, opened.lineage.clone()),
             transports: Transports::of(settings),
+            paths: endpoint.own_paths().iter().map(ToString::to_string).collect(),
             only_joins: !settings.founding || settings.observer,
             started: Instant::now(),
             started_at: wall_millis(time::system_now()),
@@ -102,6 +106,7 @@ impl Discovery {
             is_unstarted,
             connected,
             transports: Some(Box::new(self.transports.clone())),
+            paths: Some(self.paths.clone().into()),
             incarnation: None,
             stopped_idle: None,
         }

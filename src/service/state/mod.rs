@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use crate::base::home::HomeRuntime;
 use crate::base::problem::Problems;
 use crate::service::control::exchange;
+use crate::service::control::links::PeerLinks;
 use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
 use crate::service::groups::Groups;
@@ -65,6 +66,8 @@ pub(crate) struct State {
     request_timeout: Duration,
     /// Set once the directory holds a replica, and before that replica starts.
     pub(crate) format: OnceLock<Format>,
+    /// Set when the replica starts.
+    pub(crate) links: OnceLock<PeerLinks>,
     pub(crate) running: OnceLock<AnyReplica>,
     /// The host and its groups. Set before `running`.
     pub(crate) groups: OnceLock<Arc<Groups>>,
@@ -75,7 +78,7 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn new(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) -> Self {
-        let discovery = Discovery::new(settings, opened);
+        let discovery = Discovery::new(settings, opened, &endpoint);
         let mut format = opened.format.clone();
         discovery.known().unstarted = format.take_if(|_| opened.record.is_unstarted);
 
@@ -90,6 +93,7 @@ impl State {
             opened_at: Instant::now(),
             request_timeout: settings.node.request_timeout,
             format: format.map_or_else(OnceLock::new, OnceLock::from),
+            links: OnceLock::new(),
             running: OnceLock::new(),
             groups: OnceLock::new(),
             problems: Problems::default(),

@@ -29,6 +29,7 @@ mod rollouts;
 mod routing;
 mod shortages;
 mod support;
+mod switches;
 mod transport_changes;
 mod transports;
 #[cfg(feature = "tables")]

@@ -73,7 +73,7 @@ fn trimming(site: &Site, node: usize) -> Settings {
 }
 
 /// Restarts one of three nodes, and checks that it gets what the others have committed meanwhile.
-async fn restart(nodes: &mut [AppNode<Words>], index: usize, settings: Settings) {
+pub(super) async fn restart(nodes: &mut [AppNode<Words>], index: usize, settings: Settings) {
     nodes[index].shutdown().await.unwrap();
     let other = &nodes[(index + 1) % 3];
     let mut said = 0;
@@ -85,12 +85,12 @@ async fn restart(nodes: &mut [AppNode<Words>], index: usize, settings: Settings)
     assert!(count(&nodes[index], "word").await >= said);
 }
 
-fn mismatch(node: &AppNode<Words>) -> Option<String> {
+pub(super) fn mismatch(node: &AppNode<Words>) -> Option<String> {
     let mut problems = node.problems().list().into_iter();
     problems.find(|problem| problem.name == "transport_mismatch").map(|problem| problem.cause)
 }
 
-async fn names(node: &AppNode<Words>, expected: &str) {
+pub(super) async fn names(node: &AppNode<Words>, expected: &str) {
     eventually(expected, async || mismatch(node).filter(|cause| cause.contains(expected))).await;
 }
 

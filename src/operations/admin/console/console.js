@@ -5,7 +5,8 @@
 /**
  * The fields that the page uses. `paxos::operations::admin::ClusterReport` describes them.
  * @typedef {{name: string, severity: string, cause: string, remedy: string}} Problem
- * @typedef {{role: string, release: string, uptime_ms: number, room: string, stopped: ?string}} Status
+ * @typedef {{role: string, release: string, uptime_ms: number, room: string, stopped: ?string,
+ *   links?: {peer: number, transport: string}[]}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,
  *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean}} NodeReport
  * @typedef {{to: number, works: boolean, round_trip_us: ?number}} Link
@@ -266,11 +267,22 @@ function condition({ silence, report, is_connected }) {
   return report.health.ready ? { text: "Ready", tone: "good" } : { text: "Not ready", tone: "bad" };
 }
 
+/** Says what the member's links run on. @param {Member} member */
+function transports({ report }) {
+  const all = report?.status.links ?? [];
+  const names = [...new Set(all.map((link) => link.transport))];
+  if (names.length < 2) return names.map((name) => `on ${name}`)[0];
+
+  const peers = (/** @type {string} */ name) => all.filter((link) => link.transport === name).map((link) => link.peer);
+  return names.map((name) => `${name} to ${peers(name).join(", ")}`).join("; ");
+}
+
 /** @param {Member} member @returns {Value} */
 function links(member) {
   if (member.links.length === 0) return UNKNOWN;
   const missing = cutFrom(member);
-  return missing.length === 0 ? { text: "All up" } : { text: `No link to ${missing.join(", ")}`, tone: "warning" };
+  const note = transports(member);
+  return missing.length === 0 ? { text: "All up", note } : { text: `No link to ${missing.join(", ")}`, note, tone: "warning" };
 }
 
 /** @param {Member} member @param {Survey} survey @returns {Value[]} */

@@ -375,7 +375,8 @@ impl Drain {
 
         // A quiescent group may notice only now what completed long ago.
         if delay / 2 <= self.limit.delay_max {
-            self.work.on_completed(&batch.trial, batch.in_flight.commands, delay);
+            let is_overloaded = self.pressure == Pressure::Standing;
+            self.work.on_completed(&batch.trial, batch.in_flight.commands, delay, is_overloaded);
         }
         self.recount();
     }

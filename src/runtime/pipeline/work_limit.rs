@@ -116,12 +116,20 @@ impl WorkLimit {
     }
 
     /// Records that a batch, with which this many `commands` were in flight, took `delay`.
-    pub(super) fn on_completed(&mut self, trial: &Trial, commands: u64, delay: Duration) {
+    pub(super) fn on_completed(
+        &mut self,
+        trial: &Trial,
+        commands: u64,
+        delay: Duration,
+        is_overloaded: bool,
+    ) {
         // Behind other nodes' slow commands, as behind slow commits, a burst has time for few rounds.
         let waited = delay.saturating_sub(multiply(self.cost.per_command(), commands));
         let has_waited_long = waited >= PERIOD + self.latency;
         let work = self.cost.total_time().saturating_sub(trial.work_before);
-        let growth_max = count_in(GROWN_WORK_MAX, work).clamp(1, GROWTH_MAX.into()) as u32;
+        // In an overload, a round of cheap commands is probably chance.
+        let growth_max = if is_overloaded { HEADROOM } else { GROWTH_MAX };
+        let growth_max = count_in(GROWN_WORK_MAX, work).clamp(1, growth_max.into()) as u32;
 
         for (index, earned) in self.earned[1].iter_mut().enumerate() {
             let largest = trial.in_flight[index].saturating_mul(growth_max);

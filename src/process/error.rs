@@ -18,6 +18,15 @@ pub enum ProcessError {
     /// Another `tracing` subscriber is installed.
     #[error("cannot start the log: the process has a tracing subscriber already")]
     SubscriberExists,
+    /// The log's filter is malformed.
+    #[error(
+        "cannot start the log: {directive:?} in its filter is not LEVEL, TARGET or TARGET=LEVEL; \
+         the levels are off, error, warn, info, debug and trace, as in \"info,paxos::request=debug\""
+    )]
+    LogFilter {
+        /// The part of the filter that is wrong.
+        directive: String,
+    },
     /// A log file cannot be opened.
     #[error("cannot write the log to {}: {source}", path.display())]
     LogFile {

@@ -2,26 +2,26 @@
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::registry::{LookupSpan, Scope};
 
-use crate::process::console;
 use crate::process::error::ProcessError;
 use crate::process::line::Line;
+use crate::process::{console, filter};
 use crate::settings::LogFormat;
-
-/// The libraries of which only errors are of use to an operator.
-const QUIET: [&str; 8] =
-    ["h2::", "hyper::", "hyper_util", "object_store", "quinn", "reqwest", "rustls", "tonic"];
 
 /// Starts the [`console`], and logs all events of at least `level` to it. Call [`console::finish`]
 /// before the process exits.
 pub fn start(level: Level, format: LogFormat) -> Result<(), ProcessError> {
+    start_filtered(level, "", format)
+}
+
+/// Like [`start`], with the levels of single targets in the syntax of `RUST_LOG`, such as
+/// `paxos::request=debug,my_service=warn`. A level without a target replaces `level`.
+pub fn start_filtered(level: Level, filter: &str, format: LogFormat) -> Result<(), ProcessError> {
+    let targets = filter::targets(level, filter)?;
     console::start(format)?;
 
-    let targets =
-        Targets::new().with_default(level).with_targets(QUIET.map(|name| (name, Level::ERROR)));
     let subscriber = tracing_subscriber::registry().with(targets).with(Lines(format));
     tracing::subscriber::set_global_default(subscriber).map_err(|_| ProcessError::SubscriberExists)
 }

@@ -27,6 +27,7 @@ pub mod acceptor;
 pub mod console;
 mod descriptors;
 mod error;
+mod filter;
 mod line;
 mod listener;
 pub mod log;

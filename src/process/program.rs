@@ -144,7 +144,8 @@ impl Stopping {
 
 impl Process {
     fn new(mut settings: Settings) -> Result<Self, ProcessError> {
-        match log::start(settings.log_level.unwrap_or(Level::INFO), settings.log_format) {
+        let level = settings.log_level.unwrap_or(Level::INFO);
+        match log::start_filtered(level, &settings.log_filter, settings.log_format) {
             Ok(()) | Err(ProcessError::SubscriberExists) => {}
             Err(error) => return Err(error),
         }

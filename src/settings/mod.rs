@@ -140,6 +140,9 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// The least severe level in that log. Default none, which stands for `info`.
     pub log_level: Option<tracing::Level>,
+    /// The levels of single targets in that log, in the syntax of `RUST_LOG`, such as
+    /// `paxos::request=debug`. Default empty.
+    pub log_filter: String,
     /// See [`crate::Builder::commit_delay`]. Default zero.
     pub commit_delay: Duration,
     /// See [`crate::Builder::queue_delay_max`]. It applies to each group. Default none.
@@ -266,6 +269,7 @@ impl Default for Settings {
             console: true,
             log_format: LogFormat::default(),
             log_level: None,
+            log_filter: String::new(),
             commit_delay: Duration::ZERO,
             queue_delay_max: None,
             config: Config::default(),

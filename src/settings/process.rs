@@ -21,6 +21,7 @@ pub(super) const KEYS: &[Key] = &[
     Key { name: "status", kind: Kind::Custom(set_status) },
     Key { name: "log_format", kind: Kind::Custom(set_log_format) },
     Key { name: "log_level", kind: Kind::Custom(set_log_level) },
+    Key { name: "log_filter", kind: Kind::Custom(set_log_filter) },
 ];
 
 fn set_status(settings: &mut Settings, value: &Value, _: &Path) -> Result<(), String> {
@@ -40,5 +41,11 @@ fn set_log_level(settings: &mut Settings, value: &Value, _: &Path) -> Result<(),
     let level = value.text().and_then(|text| text.parse().ok());
     let level = level.ok_or_else(|| value.expected("error, warn, info, debug or trace"))?;
     settings.log_level = Some(level);
+    Ok(())
+}
+
+fn set_log_filter(settings: &mut Settings, value: &Value, _: &Path) -> Result<(), String> {
+    let filter = value.text().ok_or_else(|| value.expected("a filter such as \"paxos=debug\""))?;
+    filter.clone_into(&mut settings.log_filter);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The level and the format of a server's log.
+//! The level, the filter and the format of a server's log.
 
 use std::env;
 use std::path::Path;
@@ -11,21 +11,41 @@ use tracing::Level;
 /// Returns the level and the format that the environment asks for. The server's own `variable`
 /// overrides the setting `log_level`.
 pub fn configured(variable: &str, default: Level) -> Result<(Level, LogFormat), String> {
-    // The node reads the settings again, so this must not consume a pipe that one of them names.
-    let variables =
-        env::vars_os().filter(|(name, _)| name == "PAXOS_LOG_LEVEL" || name == "PAXOS_LOG_FORMAT");
-    let file = env::var_os("PAXOS_CONFIG").filter(|path| Path::new(path).is_file());
-    let settings = file.and_then(|path| Settings::from_file(path).ok()).unwrap_or_default();
-    let settings = settings.with_vars(variables).map_err(|error| error.to_string())?;
-
+    let settings = settings()?;
     let level = env::var(variable).ok().and_then(|level| level.parse().ok());
     Ok((level.or(settings.log_level).unwrap_or(default), settings.log_format))
 }
 
-/// Starts the log as it is [`configured`].
+fn settings() -> Result<Settings, String> {
+    // The node reads the settings again, so this must not consume a pipe that one of them names.
+    let names = ["PAXOS_LOG_LEVEL", "PAXOS_LOG_FILTER", "PAXOS_LOG_FORMAT"];
+    let variables = env::vars_os().filter(|(name, _)| names.iter().any(|known| name == known));
+    let file = env::var_os("PAXOS_CONFIG").filter(|path| Path::new(path).is_file());
+    let settings = file.and_then(|path| Settings::from_file(path).ok()).unwrap_or_default();
+    settings.with_vars(variables).map_err(|error| error.to_string())
+}
+
+/// Starts the log as it is [`configured`], with the setting `log_filter`. The server's own
+/// `variable` may hold a filter too.
 pub fn start_configured(variable: &str, default: Level) -> Result<(), String> {
-    let (level, format) = configured(variable, default)?;
-    Ok(log::start(level, format)?)
+    start_with_flags(variable, default, None, None)
+}
+
+/// Like [`start_configured`], for a server whose flags override the level and the format.
+pub fn start_with_flags(
+    variable: &str,
+    default: Level,
+    level: Option<Level>,
+    format: Option<LogFormat>,
+) -> Result<(), String> {
+    let settings = settings()?;
+    let own = env::var(variable).unwrap_or_default();
+    // The later directive holds.
+    let filter =
+        format!("{},{own},{}", settings.log_filter, level.map_or("", |level| level.as_str()));
+
+    let level = settings.log_level.unwrap_or(default);
+    Ok(log::start_filtered(level, &filter, format.unwrap_or(settings.log_format))?)
 }
 
 /// Starts the log.

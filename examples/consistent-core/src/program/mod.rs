@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
 use paxos::process::console::say;
-use paxos::process::{Allowance, log, systemd};
+use paxos::process::{Allowance, systemd};
 use paxos::quic::Carrier;
 use paxos::settings::LogFormat;
 use paxos::types::cluster::ReplicaId;
@@ -84,8 +84,7 @@ fn block_on(
     format: Option<LogFormat>,
     work: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
-    let (default_level, default_format) = server_kit::log::configured("CORE_LOG", Level::INFO)?;
-    log::start(level.unwrap_or(default_level), format.unwrap_or(default_format))?;
+    server_kit::log::start_with_flags("CORE_LOG", Level::INFO, level, format)?;
     paxos::process::block_on(None, work)
 }
 

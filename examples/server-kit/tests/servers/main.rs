@@ -200,6 +200,21 @@ async fn remembered_protections_are_never_overwritten_in_place() {
 }
 
 #[test]
+fn log_filter_sets_the_level_of_a_target_unless_it_is_malformed() {
+    on_each_server(|node| {
+        let start = |filter: &str| {
+            let variables = [("PAXOS_LOG_LEVEL", "error"), ("PAXOS_LOG_FILTER", filter)];
+            Process::spawn(node.command().envs(variables))
+        };
+
+        let mut refused = start("paxos=loud");
+        assert_eq!(refused.wait(), 1);
+        assert!(refused.output().contains(r#""paxos=loud" in its filter"#));
+        start("paxos::low_level=info").wait_for_output("INFO  starting replica=");
+    });
+}
+
+#[test]
 fn bad_settings_fail_the_start_before_a_node_exists() {
     on_each_server(|node| {
         let fails = |log_format: &str, cause: &str| {

@@ -21,7 +21,7 @@ pub enum ProcessError {
     /// The log's filter is malformed.
     #[error(
         "cannot start the log: {directive:?} in its filter is not LEVEL, TARGET or TARGET=LEVEL; \
-         the levels are off, error, warn, info, debug and trace, as in \"info,paxos::request=debug\""
+         the levels are off, error, warn, info, debug and trace, as in \"info,paxos::requests=debug\""
     )]
     LogFilter {
         /// The part of the filter that is wrong.

@@ -54,12 +54,12 @@ mod tests {
     #[test]
     fn filter_sets_the_levels_of_its_targets_and_leaves_the_others() {
         let cases = [
-            ("", "paxos::request", Some(Level::INFO)),
-            ("paxos::request=debug", "paxos::request", Some(Level::DEBUG)),
-            ("paxos::request=debug", "paxos::service", Some(Level::INFO)),
+            ("", "paxos::requests", Some(Level::INFO)),
+            ("paxos::requests=debug", "paxos::requests", Some(Level::DEBUG)),
+            ("paxos::requests=debug", "paxos::service", Some(Level::INFO)),
             (" app = WARN , paxos=debug, ", "app::orders", Some(Level::WARN)),
             ("paxos=debug,", "app", Some(Level::INFO)),
-            ("paxos::request=off,paxos=debug", "paxos::request", None),
+            ("paxos::requests=off,paxos=debug", "paxos::requests", None),
             ("app=debug,app=error", "app", Some(Level::ERROR)),
             ("app", "app::orders", Some(Level::TRACE)),
             ("debug,app=info,warn", "paxos", Some(Level::WARN)),

@@ -17,7 +17,7 @@ pub fn start(level: Level, format: LogFormat) -> Result<(), ProcessError> {
 }
 
 /// Like [`start`], with the levels of single targets in the syntax of `RUST_LOG`, such as
-/// `paxos::request=debug,my_service=warn`. A level without a target replaces `level`.
+/// `paxos::requests=debug,my_service=warn`. A level without a target replaces `level`.
 pub fn start_filtered(level: Level, filter: &str, format: LogFormat) -> Result<(), ProcessError> {
     let targets = filter::targets(level, filter)?;
     console::start(format)?;

@@ -29,6 +29,7 @@ use crate::runtime::pipeline::hold::Hold;
 use crate::runtime::pipeline::read_pass::ReadPass;
 use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::session::Numbering;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::pipeline::unapplied::Unapplied;
 use crate::runtime::pipeline::wait_list::WaitList;
 use crate::runtime::pipeline::waiters::{Limit, Waiting};
@@ -708,6 +709,16 @@ impl Shared {
             let mut members = published.memberships.iter().flat_map(|(_, known)| known.members());
             members.find(|member| member.id == replica).map_or(replica, host_of)
         })
+    }
+
+    /// Notes in a request's timeline that this node serves it.
+    #[cold]
+    pub(crate) fn identify_in(&self, timeline: &Timeline) {
+        let (group, node) = self.published(|published| (published.group, published.status.replica));
+        #[cfg(feature = "service")]
+        let node = self.host_of(node);
+        timeline.set_node(node);
+        timeline.set_group(group);
     }
 
     /// Returns the host of the leader, if one is known.

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot, Time};
 use paxos_core::membership::Membership;
 use paxos_core::output::Counters;
 use paxos_core::port::TransportCounters;
@@ -334,6 +334,7 @@ pub(crate) struct HandedOver {
 /// The state that the driver last published.
 #[derive(Debug)]
 pub(crate) struct Published {
+    pub(crate) group: GroupId,
     /// The time of publication.
     pub(crate) at: Time,
     /// The driver has no timer, and publishes again only when something changes.
@@ -364,10 +365,11 @@ pub(crate) struct Published {
 
 impl Published {
     /// Returns the state at startup.
-    pub(crate) fn first(replica: &Replica, transport: TransportCounters) -> Self {
+    pub(crate) fn first(group: GroupId, replica: &Replica, transport: TransportCounters) -> Self {
         let status = replica.status();
         log_repair(status.replica, None, status.repairing);
         Self {
+            group,
             at: Time::ZERO,
             is_quiescent: false,
             status,

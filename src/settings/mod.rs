@@ -141,7 +141,7 @@ pub struct Settings {
     /// The least severe level in that log. Default none, which stands for `info`.
     pub log_level: Option<tracing::Level>,
     /// The levels of single targets in that log, in the syntax of `RUST_LOG`, such as
-    /// `paxos::request=debug`. Default empty.
+    /// `paxos::requests=debug`. Default empty.
     pub log_filter: String,
     /// See [`crate::Builder::commit_delay`]. Default zero.
     pub commit_delay: Duration,

@@ -555,7 +555,7 @@ pub(crate) fn assemble<M: StateMachine>(
     log_start(&format, incarnation, machine.applied());
     trace_start(&options, &replica, snapshot_slot, now);
 
-    let published = Published::first(&replica, transport.counters());
+    let published = Published::first(format.group, &replica, transport.counters());
     let shared = Shared::new(&options, &config, Arc::clone(&clock), meters, published, known);
     shared.is_catalog.store(is_catalog, Ordering::Relaxed);
     start_checker(&*codec, &mut history, &shared);

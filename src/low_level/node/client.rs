@@ -12,6 +12,7 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 use std::sync::Arc;
 
+#[cfg(feature = "service")]
 use bytes::Bytes;
 use futures::future::{Either, ready};
 use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
@@ -19,17 +20,19 @@ use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::low_level::node::raise::{check_migrations, target_level};
+use crate::low_level::node::retry::{Attempt, Next, RetryPayload};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
+use crate::runtime::pipeline::request_event::RequestEvent;
 use crate::runtime::pipeline::run::Retry;
+use crate::runtime::pipeline::timeline::{Kind, Stage, Timeline};
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::wire::payload::{self, Payload};
-use crate::types::codec::{CommandCodec, short_lived};
+use crate::types::codec::CommandCodec;
 use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::types::machine::StateMachine;
 use crate::types::machine::founding;
-use crate::types::machine::spans::caller_span;
 use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 
 /// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
@@ -130,13 +133,15 @@ impl<M: StateMachine> Client<M> {
     /// [`ClientError::Unknown`] if it may have been applied. [`ClientError::ReplyNotKept`] if it
     /// was applied but its reply was lost.
     pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
-        self.wait_for_level().await?;
-        self.check_admission()?;
-        let payload = self.encode(&command)?;
+        let event = self.begin(Kind::Write);
+        event.check(self.wait_for_level().await)?;
+        event.check(self.check_admission())?;
+        let payload = event.check(self.encode(&command))?;
         let deadline = self.deadline();
         drop(command);
-        let applied = self.execute_once(payload, deadline, ReplyTo::COMMAND).await?;
-        Ok(applied.reply)
+        let outcome = self.execute_once(payload, deadline, ReplyTo::COMMAND, &event).await;
+        event.finish_write(&outcome, M::is_error_reply);
+        Ok(outcome?.reply)
     }
 
     /// Like [`Client::execute_all_at`], but returns only the replies.
@@ -170,12 +175,15 @@ impl<M: StateMachine> Client<M> {
             return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
         }
 
-        self.wait_for_level().await?;
-        self.check_admission()?;
+        let event = self.begin(Kind::Write);
+        event.check(self.wait_for_level().await)?;
+        event.check(self.check_admission())?;
 
-        let payload = self.encode_all(&commands)?;
+        let payload = event.check(self.encode_all(&commands))?;
         drop(commands);
-        self.execute_once(payload, self.deadline(), ReplyTo::GROUP).await
+        let outcome = self.execute_once(payload, self.deadline(), ReplyTo::GROUP, &event).await;
+        event.finish_group::<M>(&outcome);
+        outcome
     }
 
     /// Like [`Client::execute`], but also returns the command's slot.
@@ -201,18 +209,24 @@ impl<M: StateMachine> Client<M> {
         delivery: Delivery,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
-        self.wait_for_level().await?;
-        self.check_admission()?;
-        let payload = self.encode(&command)?;
+        let event = self.begin(Kind::Write);
+        event.check(self.wait_for_level().await)?;
+        event.check(self.check_admission())?;
+        let payload = event.check(self.encode(&command))?;
         drop(command);
 
         let deadline = self.deadline();
-        match delivery {
-            Delivery::ExactlyOnce => self.execute_once(payload, deadline, ReplyTo::COMMAND).await,
-            Delivery::AtMostOnce => {
-                self.send_once(SessionTag::Single, payload, deadline, ReplyTo::COMMAND).await
+        let outcome = match delivery {
+            Delivery::ExactlyOnce => {
+                self.execute_once(payload, deadline, ReplyTo::COMMAND, &event).await
             }
-        }
+            Delivery::AtMostOnce => {
+                self.send_once(SessionTag::Single, payload, deadline, ReplyTo::COMMAND, &event)
+                    .await
+            }
+        };
+        event.finish_write(&outcome, M::is_error_reply);
+        outcome
     }
 
     /// Opens a caller-managed session for [`Client::execute_in_session`], which lets a command be
@@ -230,7 +244,7 @@ impl<M: StateMachine> Client<M> {
         ttl: Duration,
     ) -> Result<Slot, ClientError> {
         let ttl = SessionTtl::from_duration(ttl);
-        self.execute_control(CommandKind::OpenSession { session, ttl }).await
+        self.change_session(Kind::OpenSession, CommandKind::OpenSession { session, ttl }).await
     }
 
     /// Closes a session. Its records are dropped, and no further request in it is applied.
@@ -239,7 +253,16 @@ impl<M: StateMachine> Client<M> {
     ///
     /// As [`Client::execute`].
     pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
-        self.execute_control(CommandKind::CloseSession { session }).await
+        self.change_session(Kind::CloseSession, CommandKind::CloseSession { session }).await
+    }
+
+    async fn change_session(&self, kind: Kind, command: CommandKind) -> Result<Slot, ClientError> {
+        let event = self.begin(kind);
+        event.set_session(command);
+        event.begin_attempt(Stage::Queued);
+        let outcome = self.send_control(command, event.clone()).await;
+        event.finish(&outcome);
+        outcome
     }
 
     /// Sends one attempt of a command in a caller-managed session. However many attempts are sent
@@ -254,11 +277,14 @@ impl<M: StateMachine> Client<M> {
         name: SessionRequest,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
-        self.wait_for_level().await?;
-        self.check_admission()?;
-        let payload = self.encode(&command)?;
+        let event = self.begin(Kind::Write);
+        event.check(self.wait_for_level().await)?;
+        event.check(self.check_admission())?;
+        let payload = event.check(self.encode(&command))?;
         drop(command);
-        self.attempt_encoded(Some(name), payload, ReplyTo::COMMAND).await
+        let outcome = self.attempt_encoded(Some(name), payload, ReplyTo::COMMAND, &event).await;
+        event.finish_write(&outcome, M::is_error_reply);
+        outcome
     }
 
     /// Like [`Client::execute_in_session`], for a group of commands as in
@@ -272,11 +298,14 @@ impl<M: StateMachine> Client<M> {
         name: SessionRequest,
         commands: Vec<M::Command>,
     ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
-        self.wait_for_level().await?;
-        self.check_admission()?;
-        let payload = self.encode_all(&commands)?;
+        let event = self.begin(Kind::Write);
+        event.check(self.wait_for_level().await)?;
+        event.check(self.check_admission())?;
+        let payload = event.check(self.encode_all(&commands))?;
         drop(commands);
-        self.attempt_encoded(Some(name), payload, ReplyTo::GROUP).await
+        let outcome = self.attempt_encoded(Some(name), payload, ReplyTo::GROUP, &event).await;
+        event.finish_group::<M>(&outcome);
+        outcome
     }
 
     /// Like [`Client::execute_with`], for a caller that has encoded its commands.
@@ -286,10 +315,13 @@ impl<M: StateMachine> Client<M> {
         delivery: Delivery,
         payload: Payload,
         reply_to: ReplyTo<M, T>,
+        timeline: &Timeline,
     ) -> Result<Applied<T>, ClientError> {
         match delivery {
-            Delivery::ExactlyOnce => self.execute_once(payload, self.deadline(), reply_to).await,
-            Delivery::AtMostOnce => self.attempt_encoded(None, payload, reply_to).await,
+            Delivery::ExactlyOnce => {
+                self.execute_once(payload, self.deadline(), reply_to, timeline).await
+            }
+            Delivery::AtMostOnce => self.attempt_encoded(None, payload, reply_to, timeline).await,
         }
     }
 
@@ -299,26 +331,37 @@ impl<M: StateMachine> Client<M> {
         name: Option<SessionRequest>,
         payload: Payload,
         reply_to: ReplyTo<M, T>,
+        timeline: &Timeline,
     ) -> Result<Applied<T>, ClientError> {
         let tag = match name {
             None => SessionTag::Single,
             Some(SessionRequest { session, request, acknowledged_below }) => {
                 let kind = CommandKind::InSession { session, request };
+                timeline.set_session(kind);
                 if !founding::is_for_machine(kind) {
                     return Err(ClientError::Rejected(Rejection::SessionUnknown));
                 }
                 SessionTag::Explicit(kind, acknowledged_below)
             }
         };
-        self.send_once(tag, payload, self.deadline(), reply_to).await
+        self.send_once(tag, payload, self.deadline(), reply_to, timeline).await
     }
 
     /// Replicates a control command, which the state machine does not see.
     pub(crate) async fn execute_control(&self, kind: CommandKind) -> Result<Slot, ClientError> {
+        self.send_control(kind, Timeline::default()).await
+    }
+
+    async fn send_control(
+        &self,
+        kind: CommandKind,
+        timeline: Timeline,
+    ) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let tag = SessionTag::Explicit(kind, RequestNumber::default());
         let request_kind = RequestKind::Command(tag, Payload::default());
-        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
+        let waiter = Waiter::Session(reply_tx, timeline);
+        self.enqueue(request_kind, self.deadline(), waiter, Attempt::First)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
@@ -332,7 +375,7 @@ impl<M: StateMachine> Client<M> {
     ) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let tag = SessionTag::Explicit(kind, RequestNumber::default());
-        let waiter = Waiter::Session(reply_tx);
+        let waiter = Waiter::Session(reply_tx, Timeline::default());
         self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
@@ -394,6 +437,21 @@ impl<M: StateMachine> Client<M> {
         self.shared.level()
     }
 
+    /// Begins the event of a request to this node.
+    #[inline]
+    pub(crate) fn begin(&self, kind: Kind) -> RequestEvent {
+        let event = RequestEvent::begin(kind);
+        self.identify_in(&event);
+        event
+    }
+
+    #[inline]
+    pub(crate) fn identify_in(&self, timeline: &Timeline) {
+        if timeline.is_on() {
+            self.shared.identify_in(timeline);
+        }
+    }
+
     fn deadline(&self) -> Time {
         self.shared.clock.now().after(self.timeout.unwrap_or_else(|| self.shared.request_timeout()))
     }
@@ -404,6 +462,7 @@ impl<M: StateMachine> Client<M> {
         payload: Payload,
         deadline: Time,
         reply_to: ReplyTo<M, T>,
+        timeline: &Timeline,
     ) -> Result<Applied<T>, ClientError> {
         let retry_payload = RetryPayload::of(&payload);
         let mut payload = Some(payload);
@@ -421,7 +480,8 @@ impl<M: StateMachine> Client<M> {
             };
 
             let payload = payload.take().unwrap_or_else(|| retry_payload.payload());
-            let failed = match self.send(tag, payload, deadline, attempt, reply_to).await {
+            let failed = match self.send(tag, payload, deadline, attempt, reply_to, timeline).await
+            {
                 Ok(applied) => return Ok(applied),
                 Err(failed) => failed,
             };
@@ -453,8 +513,9 @@ impl<M: StateMachine> Client<M> {
         payload: Payload,
         deadline: Time,
         reply_to: ReplyTo<M, T>,
+        timeline: &Timeline,
     ) -> Result<Applied<T>, ClientError> {
-        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to).await;
+        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to, timeline).await;
         outcome.map_err(|failed| failed.error)
     }
 
@@ -467,8 +528,10 @@ impl<M: StateMachine> Client<M> {
         deadline: Time,
         attempt: Attempt,
         kind: ReplyTo<M, T>,
+        timeline: &Timeline,
     ) -> impl Future<Output = Outcome<T>> + use<M, T> {
-        let (reply_tx, reply_rx) = reply::channel();
+        timeline.begin_attempt(Stage::Queued);
+        let (reply_tx, reply_rx) = reply::channel(timeline.clone());
         match self.submit(tag, payload, deadline, attempt, (kind.0)(reply_tx)) {
             Ok(()) => Either::Left(reply_rx),
             Err(error) => Either::Right(ready(Err(error.into()))),
@@ -512,19 +575,25 @@ impl<M: StateMachine> Client<M> {
         consistency: Consistency,
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
+        let event = self.begin(Kind::Read(consistency));
+        event.begin_attempt(Stage::Queued);
         let (reply_tx, reply_rx) = oneshot::channel();
-        let query = Query { query: Some(query), answer: None, reply_tx, span: caller_span() };
-        let waiter = Waiter::Query(Box::new(query));
-        self.enqueue(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
+        let waiter = Waiter::Query(Box::new(Query::new(query, reply_tx, event.clone())));
+        let kind = RequestKind::Read(consistency);
+        event.check(self.enqueue(kind, self.deadline(), waiter, Attempt::First))?;
+
         // The node stopped while it held the request.
-        reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+        let outcome = reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)));
+        event.finish(&outcome);
+        outcome
     }
 
     /// Waits until this node has applied every command acknowledged before this call.
     pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let request_kind = RequestKind::Read(Consistency::Linearizable);
-        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
+        let waiter = Waiter::Session(reply_tx, Timeline::default());
+        self.enqueue(request_kind, self.deadline(), waiter, Attempt::First)?;
         reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
@@ -583,184 +652,3 @@ impl<M, T> Clone for ReplyTo<M, T> {
 }
 
 impl<M, T> Copy for ReplyTo<M, T> {}
-
-/// Payloads up to this size are copied for retries. Sharing them would make every task on the path
-/// write to the same reference count.
-const COPIED_LEN_MAX: usize = 64;
-
-/// A payload kept for a retry.
-enum RetryPayload {
-    Copied(u8, [u8; COPIED_LEN_MAX]),
-    InBlock(Payload),
-    Shared(Payload),
-}
-
-impl RetryPayload {
-    fn of(payload: &Payload) -> Self {
-        let mut copy = [0; COPIED_LEN_MAX];
-        let bytes = &payload.bytes;
-        match (copy.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
-            (Some(prefix), Ok(len)) if !payload.is_group => {
-                prefix.copy_from_slice(bytes);
-                Self::Copied(len, copy)
-            }
-            _ => match short_lived::copy(bytes) {
-                Some(bytes) => Self::InBlock(Payload { bytes, ..*payload }),
-                None => Self::Shared(payload.clone()),
-            },
-        }
-    }
-
-    fn payload(&self) -> Payload {
-        match self {
-            Self::Copied(len, copy) => {
-                Payload::one(Bytes::copy_from_slice(&copy[..usize::from(*len)]))
-            }
-            // The log must not keep the block.
-            Self::InBlock(payload) => {
-                Payload { bytes: Bytes::copy_from_slice(&payload.bytes), ..*payload }
-            }
-            Self::Shared(payload) => payload.clone(),
-        }
-    }
-}
-
-/// Whether an earlier attempt may have applied the command.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Attempt {
-    /// It was certainly not applied.
-    First,
-    /// The earlier outcome is unknown, for this reason.
-    After(Uncertainty),
-}
-
-/// The next step for a command that was sent in a session.
-#[derive(Clone, Debug, Eq, PartialEq)]
-enum Next<T> {
-    /// Return this outcome.
-    Done(Result<T, ClientError>),
-    /// Retry unchanged: the outcome is unknown, for this reason.
-    Retry(Uncertainty),
-    /// Retry in a new session: the command was certainly not applied.
-    RetryInNewSession,
-}
-
-impl Attempt {
-    /// Decides the next step from this attempt's outcome and the earlier ones.
-    fn next_step<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
-        match (outcome, self) {
-            (Err(ClientError::Unknown(reason)), _) => match reason {
-                Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped => {
-                    Next::Retry(reason)
-                }
-                Uncertainty::Timeout | Uncertainty::Stopped | Uncertainty::SessionLost => {
-                    Next::Done(Err(ClientError::Unknown(reason)))
-                }
-            },
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => {
-                Next::RetryInNewSession
-            }
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
-                Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
-            }
-            // This attempt was not applied, but an earlier one may have been.
-            (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(reason)) => {
-                Next::Retry(reason)
-            }
-            (Err(ClientError::Rejected(_)), Self::After(reason)) => {
-                Next::Done(Err(ClientError::Unknown(reason)))
-            }
-            (outcome, _) => Next::Done(outcome),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const REASONS: [Uncertainty; 3] =
-        [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Skipped];
-
-    #[test]
-    fn retry_payload_is_preserved_at_any_length() {
-        for len in [0, 1, COPIED_LEN_MAX - 1, COPIED_LEN_MAX, COPIED_LEN_MAX + 1, 300, 1000] {
-            for is_group in [false, true] {
-                let bytes = (0..len).map(|byte| byte as u8).collect();
-                let payload = Payload::new(bytes, is_group);
-                let retry_payload = RetryPayload::of(&payload);
-                assert_eq!(
-                    (retry_payload.payload(), retry_payload.payload()),
-                    (payload.clone(), payload)
-                );
-
-                assert_eq!(
-                    matches!(retry_payload, RetryPayload::Copied(..)),
-                    len <= COPIED_LEN_MAX && !is_group
-                );
-            }
-        }
-    }
-
-    /// **S7** A command is retried only in its original session and with its original number,
-    /// unless it certainly was not applied. It is reported as rejected only if no attempt can have
-    /// applied it.
-    #[test]
-    fn rejects_only_if_no_attempt_may_have_applied() {
-        let rejections = [
-            Rejection::NoLeader,
-            Rejection::Busy,
-            Rejection::StorageFull,
-            Rejection::Superseded,
-            Rejection::Stopped,
-            Rejection::StaleRequest,
-            Rejection::SessionUnknown,
-        ];
-
-        for reason in REASONS {
-            for rejection in &rejections {
-                let outcome: Result<u64, _> = Err(ClientError::Rejected(rejection.clone()));
-                let told = Err(ClientError::Rejected(rejection.clone()));
-                let lost_session = Err(ClientError::Unknown(Uncertainty::SessionLost));
-                let (first, later) = if *rejection == Rejection::SessionUnknown {
-                    (Next::RetryInNewSession, Next::Done(lost_session))
-                } else if *rejection == Rejection::Superseded {
-                    (Next::Done(told), Next::Retry(reason))
-                } else {
-                    (Next::Done(told), Next::Done(Err(ClientError::Unknown(reason))))
-                };
-
-                assert_eq!(Attempt::First.next_step(outcome.clone()), first, "{rejection}");
-                assert_eq!(
-                    Attempt::After(reason).next_step(outcome),
-                    later,
-                    "{rejection} after {reason}"
-                );
-            }
-        }
-    }
-
-    /// S7: only a command whose outcome is unknown is retried.
-    #[test]
-    fn retries_lost_requests_but_not_final_outcomes() {
-        for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {
-            for reason in REASONS {
-                let outcome: Result<u64, _> = Err(ClientError::Unknown(reason));
-                assert_eq!(attempt.next_step(outcome), Next::Retry(reason));
-            }
-
-            let slot = Slot::new(7);
-            let ends = [
-                Ok(1),
-                Err(ClientError::ReplyNotKept { slot }),
-                Err(ClientError::Unknown(Uncertainty::Timeout)),
-                Err(ClientError::Unknown(Uncertainty::Stopped)),
-                Err(ClientError::Unknown(Uncertainty::SessionLost)),
-            ];
-
-            for outcome in ends {
-                assert_eq!(attempt.next_step(outcome.clone()), Next::Done(outcome));
-            }
-        }
-    }
-}

@@ -13,6 +13,7 @@ mod deprecated;
 mod incomplete;
 pub(crate) mod machine_checks;
 mod raise;
+mod retry;
 
 use core::fmt;
 use std::sync::Arc;

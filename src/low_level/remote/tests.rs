@@ -33,6 +33,7 @@ use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, Hello, LENGTH_BYTES, Operation, ProtocolError, Request,
     Welcome,
 };
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 use crate::types::request::{Consistency, SessionRequest};
@@ -112,7 +113,9 @@ impl Harness {
         let number = None;
         let uncertainty = None;
         let told = progress.clone();
-        let call = Call { kind, deadline, progress: told, answer, permit, number, uncertainty };
+        let timeline = Timeline::default();
+        let call =
+            Call { kind, deadline, progress: told, answer, permit, number, uncertainty, timeline };
         self.calls.push(call);
         (progress, answered)
     }

@@ -13,6 +13,8 @@ use core::task::{Context, Poll, Waker};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::runtime::mailbox::ApplyMsg;
+use crate::runtime::mailbox::timelines::Timelines;
+use crate::runtime::pipeline::timeline;
 use crate::runtime::pipeline::wait_list::WaitList;
 
 struct State {
@@ -22,6 +24,7 @@ struct State {
     wakes_for_all: bool,
     /// Whether either end was dropped.
     closed: bool,
+    timelines: Timelines,
 }
 
 /// The driver's end.
@@ -36,6 +39,7 @@ pub(crate) fn apply_queue() -> (ApplySender, ApplyReceiver) {
         waker: None,
         wakes_for_all: false,
         closed: false,
+        timelines: Timelines::default(),
     }));
     (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
 }
@@ -50,6 +54,10 @@ impl ApplySender {
         let mut state = lock(&self.0);
         if state.closed {
             return;
+        }
+
+        if timeline::may_be_on() {
+            state.timelines.observe(&message);
         }
 
         let is_urgent = core::mem::take(&mut state.wakes_for_all) || !message.is_bookkeeping();

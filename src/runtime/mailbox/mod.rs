@@ -6,6 +6,7 @@ pub(crate) mod permits;
 mod source;
 #[cfg(test)]
 mod tests;
+mod timelines;
 
 pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
 pub(crate) use self::source::Source;

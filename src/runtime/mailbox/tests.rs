@@ -11,6 +11,7 @@ use crate::runtime::pipeline::admission::Load;
 use crate::runtime::pipeline::reply::tests::{counting_waker, try_recv};
 use crate::runtime::pipeline::reply::{self, Waiter};
 use crate::runtime::pipeline::run::Callers;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::types::error::{ClientError, Uncertainty};
 
@@ -43,7 +44,7 @@ fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
 fn callers_are_released_when_the_apply_task_has_ended() {
     let (sender, receiver) = apply_queue();
     let register = || {
-        let (reply_tx, outcome) = reply::channel::<()>();
+        let (reply_tx, outcome) = reply::channel::<()>(Timeline::default());
         let waiter = Waiter::Command(reply_tx);
         let waiting = Waiting {
             waiter,

@@ -20,7 +20,9 @@ use crate::runtime::pipeline::admission::{Admission, ClientBucket, Load};
 use crate::runtime::pipeline::drain::{Amount, Drain};
 use crate::runtime::pipeline::fair_queue::FairQueue;
 use crate::runtime::pipeline::reply::Waiter;
-use crate::runtime::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
+use crate::runtime::pipeline::run::{
+    self, Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run,
+};
 use crate::runtime::pipeline::session::{OwnSession, RequestPosition, opens};
 use crate::runtime::pipeline::variants::{Variant, Variants};
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
@@ -577,6 +579,7 @@ impl Queue {
 
         self.pending.resume_all();
         self.drain.on_batch(first, now);
+        run::note_commands(&commands, &waiting);
         PendingBatch {
             bytes: BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>(),
             commands,

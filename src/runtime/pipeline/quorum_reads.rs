@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use paxos_core::ids::Time;
 use paxos_core::output::ReadTicket;
 
-use crate::runtime::pipeline::waiters::{Limit, Waiting};
+use crate::runtime::pipeline::timeline::Stage;
+use crate::runtime::pipeline::waiters::{Limit, Waiting, enter_all};
 
 #[derive(Debug)]
 pub(crate) struct QuorumReads {
@@ -36,6 +37,7 @@ impl QuorumReads {
     /// Assigns all pending reads to a ticket.
     pub(crate) fn assign_ticket(&mut self, ticket: ReadTicket) {
         let waiting = core::mem::take(&mut self.pending);
+        enter_all(&waiting, Stage::Replicating);
         self.tickets.push_back((ticket, waiting));
     }
 

@@ -14,7 +14,8 @@ use std::collections::VecDeque;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::output::ReadTicket;
 
-use crate::runtime::pipeline::waiters::{Limit, Waiting};
+use crate::runtime::pipeline::timeline::Stage;
+use crate::runtime::pipeline::waiters::{Limit, Waiting, enter_all};
 
 /// A follower's request for a read index.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -103,6 +104,7 @@ impl Reads {
     /// Assigns all pending reads to a ticket of the local replica.
     pub(crate) fn assign_ticket(&mut self, ticket: ReadTicket, now: Time) {
         let waiting = core::mem::take(&mut self.pending);
+        enter_all(&waiting, Stage::Replicating);
         self.tickets.push_back((ticket, Ticketed::Own { asked_at: now, waiting }));
     }
 
@@ -137,6 +139,7 @@ impl Reads {
         self.sequence += 1;
         let sequence = self.sequence;
         let waiting = core::mem::take(&mut self.pending);
+        enter_all(&waiting, Stage::Replicating);
         self.request =
             Some(IndexRequest { leader, sequence, asked_at: now, sent_at: now, waiting });
         sequence
@@ -174,6 +177,7 @@ impl Reads {
     /// Abandons the outstanding request and requeues its reads.
     pub(crate) fn abandon_request(&mut self) {
         if let Some(request) = self.request.take() {
+            enter_all(&request.waiting, Stage::Queued);
             self.pending.splice(..0, request.waiting);
         }
     }
@@ -229,7 +233,10 @@ impl Reads {
         let mut peer_reads = Vec::new();
         while let Some((_, ticketed)) = self.pop_through(through) {
             match ticketed {
-                Ticketed::Own { waiting, .. } => self.pending.extend(waiting),
+                Ticketed::Own { waiting, .. } => {
+                    enter_all(&waiting, Stage::Queued);
+                    self.pending.extend(waiting);
+                }
                 Ticketed::Peer(peer_read) => peer_reads.push(peer_read),
             }
         }

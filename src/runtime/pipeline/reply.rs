@@ -21,6 +21,7 @@ use tokio::task::coop;
 use tracing::Span;
 
 use crate::runtime::pipeline::run::Retry;
+use crate::runtime::pipeline::timeline::{self, Stage, Timeline};
 use crate::types::error::{ClientError, Uncertainty};
 use crate::types::machine::spans::caller_span;
 use crate::types::request::Applied;
@@ -52,7 +53,7 @@ pub(crate) enum Waiter {
     /// Takes a `Vec` of replies.
     Group(ReplySender),
     /// Opening or closing a session, or a read without a query.
-    Session(AnswerSender<Slot>),
+    Session(AnswerSender<Slot>, Timeline),
     Query(Box<dyn AnyQuery>),
 }
 
@@ -61,7 +62,27 @@ impl Waiter {
     pub(crate) fn command_span(&self) -> Option<&Span> {
         match self {
             Self::Command(reply_tx) | Self::Group(reply_tx) => reply_tx.0.as_ref()?.span(),
-            Self::Session(_) | Self::Query(_) => None,
+            Self::Session(..) | Self::Query(_) => None,
+        }
+    }
+
+    /// Returns the request's timeline, if that is on.
+    pub(crate) fn timeline(&self) -> Option<&Timeline> {
+        let timeline = match self {
+            Self::Command(reply_tx) | Self::Group(reply_tx) => reply_tx.0.as_ref()?.timeline(),
+            Self::Session(_, timeline) => timeline,
+            Self::Query(query) => query.timeline()?,
+        };
+        timeline.is_on().then_some(timeline)
+    }
+
+    /// Notes a stage in the request's timeline.
+    #[inline]
+    pub(crate) fn enter(&self, stage: Stage) {
+        if timeline::may_be_on()
+            && let Some(timeline) = self.timeline()
+        {
+            timeline.enter(stage);
         }
     }
 
@@ -72,7 +93,7 @@ impl Waiter {
                 reply_tx.fail(Failed { error, retry });
             }
             // The caller may have stopped waiting.
-            Self::Session(reply_tx) => drop(reply_tx.send(Err(error))),
+            Self::Session(reply_tx, _) => drop(reply_tx.send(Err(error))),
             Self::Query(query) => query.fail(Failed { error, retry }),
         }
     }
@@ -81,7 +102,7 @@ impl Waiter {
     pub(crate) fn is_gone(&self) -> bool {
         match self {
             Self::Command(reply_tx) | Self::Group(reply_tx) => reply_tx.is_closed(),
-            Self::Session(reply_tx) => reply_tx.is_closed(),
+            Self::Session(reply_tx, _) => reply_tx.is_closed(),
             Self::Query(query) => query.is_gone(),
         }
     }
@@ -96,9 +117,15 @@ pub(crate) struct Query<Q, A> {
     pub(crate) answer: Option<Result<A, ClientError>>,
     pub(crate) reply_tx: AnswerSender<A>,
     pub(crate) span: Option<Box<Span>>,
+    pub(crate) timeline: Timeline,
 }
 
 impl<Q: 'static, A: 'static> Query<Q, A> {
+    #[inline]
+    pub(crate) fn new(query: Q, reply_tx: AnswerSender<A>, timeline: Timeline) -> Self {
+        Self { query: Some(query), answer: None, reply_tx, span: caller_span(), timeline }
+    }
+
     pub(crate) fn downcast(query: Box<dyn AnyQuery>) -> Self {
         let query: Box<dyn Any> = query;
         *query.downcast().expect("a node's clients use its state machine's types")
@@ -115,6 +142,7 @@ pub(crate) trait AnyQuery: Any + Send {
     fn fail(self: Box<Self>, failed: Failed);
     fn send_answer(self: Box<Self>);
     fn is_gone(&self) -> bool;
+    fn timeline(&self) -> Option<&Timeline>;
 }
 
 impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
@@ -131,6 +159,10 @@ impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
     fn is_gone(&self) -> bool {
         self.reply_tx.is_closed()
     }
+
+    fn timeline(&self) -> Option<&Timeline> {
+        Some(&self.timeline)
+    }
 }
 
 impl fmt::Debug for dyn AnyQuery {
@@ -140,9 +172,9 @@ impl fmt::Debug for dyn AnyQuery {
 }
 
 /// Creates the channel for one attempt of a command whose reply is a `T`.
-pub(crate) fn channel<T: Send + 'static>() -> (ReplySender, ReplyReceiver<T>) {
+pub(crate) fn channel<T: Send + 'static>(timeline: Timeline) -> (ReplySender, ReplyReceiver<T>) {
     let state = Mutex::new(State { outcome: None, waker: None });
-    let channel = Arc::new(Channel { state, span: caller_span() });
+    let channel = Arc::new(Channel { state, span: caller_span(), timeline });
     let receiver = ReplyReceiver(Arc::clone(&channel));
     (ReplySender(Some(channel)), receiver)
 }
@@ -150,6 +182,7 @@ pub(crate) fn channel<T: Send + 'static>() -> (ReplySender, ReplyReceiver<T>) {
 struct Channel<T> {
     state: Mutex<State<T>>,
     span: Option<Box<Span>>,
+    timeline: Timeline,
 }
 
 struct State<T> {
@@ -179,6 +212,8 @@ trait AnyChannel: Any + Send + Sync {
     fn fail(&self, failed: Failed);
 
     fn span(&self) -> Option<&Span>;
+
+    fn timeline(&self) -> &Timeline;
 }
 
 impl<T: Send + 'static> AnyChannel for Channel<T> {
@@ -188,6 +223,10 @@ impl<T: Send + 'static> AnyChannel for Channel<T> {
 
     fn span(&self) -> Option<&Span> {
         self.span.as_deref()
+    }
+
+    fn timeline(&self) -> &Timeline {
+        &self.timeline
     }
 }
 

@@ -12,9 +12,11 @@
 
 use std::sync::Arc;
 
+use paxos_core::value::Command;
 use tracing::Span;
 
 use crate::runtime::pipeline::session::{Numbering, Ticket};
+use crate::runtime::pipeline::timeline::{self, Timeline};
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::ClientError;
@@ -55,6 +57,16 @@ impl Retry {
     }
 }
 
+/// Notes in the timelines of a batch's callers which command carries each of them.
+#[inline]
+pub(crate) fn note_commands(commands: &[Command], waiting: &[Callers]) {
+    if timeline::may_be_on() {
+        for (command, callers) in commands.iter().zip(waiting) {
+            callers.timelines().for_each(|timeline| timeline.set_command(command));
+        }
+    }
+}
+
 /// The callers that wait for one log command.
 #[derive(Debug)]
 pub(crate) enum Callers {
@@ -78,6 +90,11 @@ impl Callers {
             Self::Run(_, members) => (None, &members[..]),
         };
         one.into_iter().chain(members.iter().flatten())
+    }
+
+    /// Returns the callers' timelines that are on.
+    pub(crate) fn timelines(&self) -> impl Iterator<Item = &Timeline> {
+        self.iter().filter_map(|waiting| waiting.waiter.timeline())
     }
 
     /// Returns whether these callers wait for `run`.

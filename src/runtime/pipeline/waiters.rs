@@ -20,6 +20,7 @@ use crate::runtime::pipeline::admission::{Admission, Load, Tally};
 use crate::runtime::pipeline::reply::Waiter;
 use crate::runtime::pipeline::run::{Callers, Retry};
 use crate::runtime::pipeline::session::{Numbering, RequestPosition};
+use crate::runtime::pipeline::timeline::{self, Stage};
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 
 /// A waiter with its deadline.
@@ -55,6 +56,16 @@ impl Waiting {
     pub(crate) fn fail(self, error: ClientError, numbering: &Arc<Numbering>) {
         let ticket = self.position.and_then(|position| numbering.fail(position, &error));
         self.waiter.fail(error, ticket.map(Retry::Alone));
+    }
+}
+
+/// Notes a stage in the timelines of these requests.
+#[inline]
+pub(crate) fn enter_all(requests: &[Waiting], stage: Stage) {
+    if timeline::may_be_on() {
+        for waiting in requests {
+            waiting.waiter.enter(stage);
+        }
     }
 }
 

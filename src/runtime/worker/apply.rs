@@ -414,7 +414,8 @@ impl<M: StateMachine> Applier<M> {
         } else {
             self.report_skipped();
             let clock = batch.clock();
-            let spans = if is_tracing() { self.command_spans(batch, &groups, count) } else { None };
+            let spans =
+                if is_tracing() { self.begin_commands(batch, &groups, count) } else { None };
             let has_own = batch.commands().iter().any(|command| command.client == self.client);
             let applying = self.machine.apply(Batch { slot, clock, commands });
             let applying = match spans {

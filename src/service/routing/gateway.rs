@@ -20,6 +20,7 @@ use crate::low_level::remote::server::executor::{
 };
 use crate::low_level::remote::server::serve;
 use crate::low_level::remote::wire::{Operation, Outcome, Request};
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::service::groups::MAIN_KIND;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::types::error::{ClientError, Rejection};
@@ -82,7 +83,8 @@ impl Executor for Gateway {
             let routing = Arc::clone(&self.routing);
             let router = Router { routing, origin: Origin::RemoteClient, bucket: requester.bucket };
             return Box::pin(async move {
-                router.attempt(group, request.operation, request.timeout, request.patience).await
+                let Request { operation, timeout, patience, .. } = request;
+                router.attempt(group, operation, timeout, patience, &Timeline::default()).await
             });
         }
 

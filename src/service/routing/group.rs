@@ -12,6 +12,7 @@ use super::target::{Hosted, Pinned, Target};
 use super::{GroupType, MAIN_GROUP, Routing};
 use crate::low_level::node::Node;
 use crate::low_level::remote::client::session::random_id;
+use crate::runtime::pipeline::timeline::Kind;
 use crate::service::groups::GroupError;
 use crate::service::leading::{self, LeaderTask, Leading};
 use crate::types::error::{ClientError, PANIC_TAG, Rejection};
@@ -155,7 +156,7 @@ impl<T: GroupType> Group<T> {
     /// As [`Group::execute`]. It is always safe to call again.
     pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
         let session = random_id();
-        let opened = match self.target.session_client().await? {
+        let opened = match self.target.session_client(Kind::OpenSession).await? {
             Either::Left(local) => local.open_session(session, ttl).await,
             Either::Right(routed) => routed.open_session(session, ttl).await,
         };
@@ -174,7 +175,7 @@ impl<T: GroupType> Group<T> {
         request: SessionRequest,
         command: T::Request,
     ) -> Result<Applied<T::Response>, ClientError> {
-        let applied = match self.target.session_client().await? {
+        let applied = match self.target.session_client(Kind::Write).await? {
             Either::Left(local) => local.execute_in_session(request, command).await,
             Either::Right(routed) => routed.execute_in_session(request, command).await,
         };
@@ -187,7 +188,7 @@ impl<T: GroupType> Group<T> {
     ///
     /// As [`Group::execute`]. It is always safe to call again.
     pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
-        let closed = match self.target.session_client().await? {
+        let closed = match self.target.session_client(Kind::CloseSession).await? {
             Either::Left(local) => local.close_session(session).await,
             Either::Right(routed) => routed.close_session(session).await,
         };

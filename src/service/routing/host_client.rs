@@ -17,6 +17,7 @@ use crate::low_level::remote::client::calls::Timeouts;
 use crate::low_level::remote::client::channel::{Channel, Connection};
 use crate::low_level::remote::client::routed::{RoutedChannel, Sessions};
 use crate::low_level::remote::wire::Operation;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::service::error::ServiceError;
 use crate::service::groups::GroupError;
 use crate::service::routing::connector::{self, Wanted};
@@ -143,7 +144,8 @@ impl HostClient {
         expected: Expected<'_>,
     ) -> Result<Arc<RoutedChannel>, GroupError> {
         let routed = self.sessions.channel(group, self.connection.clone());
-        match routed.send(Operation::Describe, after(time::now(), self.timeout)).await {
+        let deadline = after(time::now(), self.timeout);
+        match routed.send(Operation::Describe, deadline, &Timeline::default()).await {
             Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
             // A node of an older release serves its main group, but cannot describe it.
             Err(ClientError::Rejected(Rejection::NotRouted)) if group == MAIN_GROUP => {}

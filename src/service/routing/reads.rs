@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use super::target::{Target, needs_other_replica};
 use super::{AppType, Group, Machine};
 use crate::app::{self, Query};
+use crate::runtime::pipeline::timeline::Kind;
 use crate::types::error::ClientError;
 use crate::types::machine::StateMachine;
 use crate::types::request::Consistency;
@@ -52,7 +53,8 @@ impl<A: AppType> Group<A> {
         consistency: Consistency,
         read: impl FnOnce(&A::State) -> R + Send + 'static,
     ) -> Result<R, ClientError> {
-        app::read_with(&self.target.started().await?.client, consistency, read).await
+        let replica = self.target.started(Kind::Read(consistency)).await?;
+        app::read_with(&replica.client, consistency, read).await
     }
 }
 
@@ -88,7 +90,7 @@ impl<M: StateMachine> Group<Machine<M>> {
         consistency: Consistency,
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
-        self.target.started().await?.client.read(consistency, query).await
+        self.target.started(Kind::Read(consistency)).await?.client.read(consistency, query).await
     }
 }
 
@@ -100,21 +102,27 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
     ) -> Result<M::Answer, ClientError> {
         let hosted = match self {
             Self::Pinned(pinned) => {
-                return pinned.started().await?.client.read(consistency, query).await;
+                return pinned
+                    .started(Kind::Read(consistency))
+                    .await?
+                    .client
+                    .read(consistency, query)
+                    .await;
             }
             Self::Remote(remote) => return remote.routed.read(consistency, query).await,
             Self::Hosted(hosted) => hosted,
         };
 
-        hosted.check_queries()?;
-        let encoded = hosted.routed.encode_query(&query)?;
+        let event = hosted.begin(Kind::Read(consistency));
+        event.check(hosted.check_queries())?;
+        let encoded = event.check(hosted.routed.encode_query(&query))?;
 
         if let Some(replica) = hosted.settled() {
-            let outcome = replica.client.read(consistency, query).await;
+            let outcome = event.lend(replica.client.read(consistency, query)).await;
             if !needs_other_replica(&outcome) {
                 return outcome;
             }
         }
-        hosted.routed.read_encoded(consistency, encoded).await
+        hosted.routed.read_encoded(consistency, encoded, &event).await
     }
 }

@@ -17,10 +17,13 @@ use tokio::time::timeout_at;
 
 use super::frame::{self, Origin, Reply};
 use super::{Routing, serve};
+use crate::low_level::remote::client::call::note_sent;
 use crate::low_level::remote::client::routed::Route;
 use crate::low_level::remote::wire::{Operation, Outcome, Request};
 use crate::low_level::remote::{GRACE, after};
 use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::pipeline::request_event::lend;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::shared::Closing;
 use crate::runtime::switch::{CALL_BYTES_MAX, CallError};
 use crate::service::control::calls;
@@ -46,6 +49,7 @@ impl Route for Router {
         operation: Operation,
         timeout: Duration,
         patience: Option<Duration>,
+        timeline: &Timeline,
     ) -> Outcome {
         let began = time::now();
         let deadline = after(began, timeout);
@@ -67,7 +71,7 @@ impl Route for Router {
                 group: Some(group),
                 operation: operation.clone(),
             };
-            let Reply { leader, outcome } = self.send(groups, host, request).await;
+            let Reply { leader, outcome } = self.send(groups, host, request, timeline).await;
 
             let has_failed = match &outcome {
                 Err(ClientError::Rejected(Rejection::Stopped | Rejection::Unreachable)) => continue,
@@ -118,9 +122,22 @@ impl Router {
         Ok(hosts)
     }
 
-    async fn send(&self, groups: &Groups, host: ReplicaId, request: Request) -> Reply {
+    async fn send(
+        &self,
+        groups: &Groups,
+        host: ReplicaId,
+        request: Request,
+        timeline: &Timeline,
+    ) -> Reply {
         if host == groups.host.id() {
-            return serve::execute(groups, request, self.origin, self.bucket, || ()).await;
+            return lend(
+                timeline,
+                serve::execute(groups, request, self.origin, self.bucket, || ()),
+            )
+            .await;
+        }
+        if timeline.is_on() {
+            note_sent(timeline, request.group.unwrap_or_default(), host, &request.operation);
         }
 
         let lost = || failed(ClientError::Unknown(Uncertainty::LinkLost));

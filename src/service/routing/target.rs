@@ -11,14 +11,16 @@ use futures::future::Either;
 use paxos_core::ids::{ClusterId, GroupId};
 use tokio::time::timeout;
 
-use super::Routing;
 use super::lookup::running_node;
+use super::{MAIN_GROUP, Routing};
 use crate::base::home::HomeRuntime;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::{Client, ReplyTo};
 use crate::low_level::remote::client::RemoteClient;
 use crate::low_level::remote::client::routed::RoutedChannel;
 use crate::low_level::remote::server::executor::NO_QUERIES;
+use crate::runtime::pipeline::request_event::RequestEvent;
+use crate::runtime::pipeline::timeline::Kind;
 use crate::runtime::shared::{Closing, Shared, Transition};
 use crate::service::groups::GroupError;
 use crate::service::state::State;
@@ -116,21 +118,24 @@ impl<M: StateMachine> Target<M> {
         }
     }
 
-    /// Returns the local replica, and waits if it is starting.
-    pub(super) async fn started(&self) -> Result<Arc<Replica<M>>, ClientError> {
+    /// Returns the local replica, and waits if it is starting. Without one, the request of this
+    /// kind ends here.
+    pub(super) async fn started(&self, kind: Kind) -> Result<Arc<Replica<M>>, ClientError> {
         match self {
-            Self::Pinned(pinned) => pinned.started().await.cloned(),
-            Self::Hosted(hosted) => hosted.started().await.map_err(ClientError::Rejected),
-            Self::Remote(_) => Err(ClientError::Rejected(Rejection::NotLocal)),
+            Self::Pinned(pinned) => pinned.started(kind).await.cloned(),
+            Self::Hosted(hosted) => hosted.started(kind).await,
+            Self::Remote(remote) => begin(kind, remote.channel.group)
+                .check(Err(ClientError::Rejected(Rejection::NotLocal))),
         }
     }
 
     /// Returns the client for a session that the caller manages.
     pub(super) async fn session_client(
         &self,
+        kind: Kind,
     ) -> Result<Either<&Client<M>, &RemoteClient<M>>, ClientError> {
         match self {
-            Self::Pinned(pinned) => Ok(Either::Left(&pinned.started().await?.client)),
+            Self::Pinned(pinned) => Ok(Either::Left(&pinned.started(kind).await?.client)),
             Self::Hosted(Hosted { routed, .. }) | Self::Remote(Remote { routed, .. }) => {
                 Ok(Either::Right(routed))
             }
@@ -142,56 +147,68 @@ impl<M: StateMachine> Target<M> {
         delivery: Delivery,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
-        let routed = match self {
+        let hosted = match self {
             Self::Pinned(pinned) => {
-                return pinned.started().await?.client.execute_with(delivery, command).await;
+                let replica = pinned.started(Kind::Write).await?;
+                return replica.client.execute_with(delivery, command).await;
             }
-            Self::Hosted(hosted) => {
-                if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
-                    client.wait_for_level().await?;
-                    client.check_admission()?;
-                    let payload = client.encode(&command)?;
-                    let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND).await;
-                    if !needs_other_replica(&outcome) {
-                        return outcome;
-                    }
-                }
-                &hosted.routed
-            }
-            Self::Remote(remote) => &remote.routed,
+            Self::Remote(remote) => return remote.routed.encode_and_send(delivery, command).await,
+            Self::Hosted(hosted) => hosted,
         };
 
-        routed.encode_and_send(delivery, command).await
+        let event = hosted.begin(Kind::Write);
+        if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+            client.identify_in(&event);
+            event.check(client.wait_for_level().await)?;
+            event.check(client.check_admission())?;
+            let payload = event.check(client.encode(&command))?;
+            let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND, &event).await;
+            if !needs_other_replica(&outcome) {
+                event.finish_write(&outcome, M::is_error_reply);
+                return outcome;
+            }
+        }
+        event.lend(hosted.routed.encode_and_send(delivery, command)).await
     }
 
     pub(super) async fn execute_all(
         &self,
         commands: Vec<M::Command>,
     ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
-        let routed = match self {
+        let hosted = match self {
             Self::Pinned(pinned) => {
-                return pinned.started().await?.client.execute_all_at(commands).await;
+                return pinned.started(Kind::Write).await?.client.execute_all_at(commands).await;
             }
-            Self::Hosted(hosted) if commands.is_empty() => &hosted.routed,
-            Self::Hosted(hosted) => {
-                if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
-                    client.wait_for_level().await?;
-                    client.check_admission()?;
-                    let payload = client.encode_all(&commands)?;
-                    let outcome = client
-                        .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::GROUP)
-                        .await;
-                    if !needs_other_replica(&outcome) {
-                        return outcome;
-                    }
-                }
-                &hosted.routed
+            Self::Hosted(hosted) if !commands.is_empty() => hosted,
+            Self::Hosted(Hosted { routed, .. }) | Self::Remote(Remote { routed, .. }) => {
+                return Box::pin(routed.execute_all_at(commands)).await;
             }
-            Self::Remote(remote) => &remote.routed,
         };
 
-        Box::pin(routed.execute_all_at(commands)).await
+        let event = hosted.begin(Kind::Write);
+        if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+            client.identify_in(&event);
+            event.check(client.wait_for_level().await)?;
+            event.check(client.check_admission())?;
+            let payload = event.check(client.encode_all(&commands))?;
+            let outcome = client
+                .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::GROUP, &event)
+                .await;
+            if !needs_other_replica(&outcome) {
+                event.finish_group::<M>(&outcome);
+                return outcome;
+            }
+        }
+        event.lend(Box::pin(hosted.routed.execute_all_at(commands))).await
     }
+}
+
+/// Begins the event of a request that has not found its node yet.
+#[inline]
+pub(super) fn begin(kind: Kind, group: GroupId) -> RequestEvent {
+    let event = RequestEvent::begin(kind);
+    event.set_group(group);
+    event
 }
 
 /// Returns whether a request certainly had no effect, for a reason that concerns only this replica.
@@ -223,16 +240,17 @@ impl<M: StateMachine> Pinned<M> {
         })
     }
 
-    pub(super) async fn started(&self) -> Result<&Arc<Replica<M>>, ClientError> {
+    pub(super) async fn started(&self, kind: Kind) -> Result<&Arc<Replica<M>>, ClientError> {
         if let Some(replica) = self.replica() {
             return Ok(replica);
         }
 
+        let event = begin(kind, MAIN_GROUP);
         let limit = self.timeout.unwrap_or(self.routing.state.request_timeout());
         let state = &self.routing.state;
         let waited = Box::pin(state.home.create(|| timeout(limit, state.started()))).await;
         let rejection = if waited.is_ok() { Rejection::Stopped } else { Rejection::NoLeader };
-        self.replica().ok_or(ClientError::Rejected(rejection))
+        event.unless_ok(self.replica().ok_or(ClientError::Rejected(rejection)))
     }
 }
 
@@ -277,14 +295,19 @@ impl<M: StateMachine> Hosted<M> {
         self.replica().filter(|replica| replica.shared.transition() == Transition::None)
     }
 
-    async fn started(&self) -> Result<Arc<Replica<M>>, Rejection> {
+    pub(super) fn begin(&self, kind: Kind) -> RequestEvent {
+        begin(kind, self.group)
+    }
+
+    async fn started(&self, kind: Kind) -> Result<Arc<Replica<M>>, ClientError> {
         if let Some(replica) = self.replica() {
             return Ok(replica);
         }
 
+        let event = self.begin(kind);
         let state = &self.routing.state;
         let rejection = state.home.call(wait_for_start(state, self.group, self.timeout)).await;
-        self.replica().ok_or(rejection)
+        event.unless_ok(self.replica().ok_or(ClientError::Rejected(rejection)))
     }
 }
 

@@ -15,11 +15,12 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::MAIN_GROUP;
-use super::target::{Hosted, Pinned, Replica, Target, needs_other_replica};
+use super::target::{Hosted, Pinned, Replica, Target, begin, needs_other_replica};
 use crate::app::{self, Read};
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::server::executor::{Executor, Requester};
 use crate::low_level::remote::wire::{Operation, Outcome, Request, Version};
+use crate::runtime::pipeline::timeline::{Kind, Timeline};
 use crate::runtime::shared::{Closing, Shared};
 use crate::service::groups::Groups;
 use crate::service::state::State;
@@ -138,6 +139,10 @@ impl LogId {
     }
 }
 
+fn read_kind(floor: Option<Version>) -> Kind {
+    Kind::Read(floor.map_or(Consistency::Linearizable, |floor| Consistency::AtLeast(floor.slot)))
+}
+
 fn groups(state: &State) -> &Groups {
     state.groups.get().expect("a host that has found a group has started")
 }
@@ -153,10 +158,14 @@ impl<M: StateMachine> Target<M> {
 
     /// Returns the cluster, and the log to which requests go now. A remote client asks a replica,
     /// unless `group` is the main one.
-    pub(super) async fn locate(&self, group: GroupId) -> Result<(ClusterId, LogId), ClientError> {
+    pub(super) async fn locate(
+        &self,
+        group: GroupId,
+        kind: Kind,
+    ) -> Result<(ClusterId, LogId), ClientError> {
         match self {
             Self::Pinned(pinned) => {
-                let replica = pinned.started().await?;
+                let replica = pinned.started(kind).await?;
                 if replica.shared.closing() != Closing::No {
                     return Err(ClientError::Rejected(Rejection::Stopped));
                 }
@@ -170,8 +179,10 @@ impl<M: StateMachine> Target<M> {
             Self::Remote(remote) if group == MAIN_GROUP => Ok((remote.cluster, LogId::MAIN)),
             Self::Remote(remote) => {
                 let operation = Operation::Wait(Version::default());
-                let Versioned { original, version, .. } =
-                    remote.channel.read_versioned(operation, remote.routed.timeout()).await?;
+                let Versioned { original, version, .. } = remote
+                    .channel
+                    .read_versioned(operation, remote.routed.timeout(), Timeline::default())
+                    .await?;
                 Ok((remote.cluster, LogId { original, recoveries: version.recoveries }))
             }
         }
@@ -204,7 +215,7 @@ impl<A, M: StateMachine<Query = Read<A>>> Target<M> {
         floor: Option<Version>,
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<Versioned<T>, ClientError> {
-        let replica = self.started().await?;
+        let replica = self.started(read_kind(floor)).await?;
         let read = |consistency| app::read_with(&replica.client, consistency, read);
         self.log_of(&replica).read(&replica.shared, floor, read).await
     }
@@ -219,24 +230,32 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
     ) -> Result<Versioned<M::Answer>, ClientError> {
         let (routed, channel, local) = match self {
             Self::Pinned(pinned) => {
-                return self.query_on(pinned.started().await?, floor, query).await;
+                return self.query_on(pinned.started(read_kind(floor)).await?, floor, query).await;
             }
             Self::Hosted(hosted) => {
-                hosted.check_queries()?;
+                hosted
+                    .check_queries()
+                    .or_else(|error| hosted.begin(read_kind(floor)).check(Err(error)))?;
                 (&hosted.routed, &hosted.channel, hosted.settled())
             }
             Self::Remote(remote) => (&remote.routed, &remote.channel, None),
         };
-        let operation = Operation::VersionedRead(floor, routed.encode_query(&query)?);
+        let event = begin(read_kind(floor), channel.group);
+        let operation = Operation::VersionedRead(floor, event.check(routed.encode_query(&query))?);
 
         if let Some(replica) = local {
-            let outcome = self.query_on(&replica, floor, query).await;
+            let outcome = event.lend(self.query_on(&replica, floor, query)).await;
             if !needs_other_replica(&outcome) {
-                return outcome;
+                return event.check(outcome);
             }
         }
-        let answer = channel.read_versioned(operation, routed.timeout()).await?;
-        answer.try_map(|answer| routed.decode_answer(&answer))
+        let answer = channel.read_versioned(operation, routed.timeout(), event.clone()).await;
+        let answer = event.check(answer)?;
+        event.set_slot(answer.included);
+
+        let outcome = answer.try_map(|answer| routed.decode_answer(&answer));
+        event.finish(&outcome);
+        outcome
     }
 
     async fn query_on(

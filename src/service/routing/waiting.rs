@@ -342,6 +342,7 @@ mod tests {
     use crate::low_level::remote::client::calls::Timeouts;
     use crate::low_level::remote::client::routed::{Route, Sessions};
     use crate::low_level::remote::wire::{Done, Operation, Outcome};
+    use crate::runtime::pipeline::timeline::Timeline;
     use crate::types::codec::Postcard;
     use crate::types::machine::Batch;
 
@@ -373,6 +374,7 @@ mod tests {
             operation: Operation,
             _: Duration,
             _: Option<Duration>,
+            _: &Timeline,
         ) -> Outcome {
             if !matches!(operation, Operation::Read(Consistency::Linearizable, _)) {
                 return Err(ClientError::Rejected(Rejection::NotRouted));

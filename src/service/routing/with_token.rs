@@ -12,15 +12,16 @@ use paxos_core::ids::{ClusterId, Slot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::target::Target;
+use super::target::{Target, begin};
 use super::versions::LogId;
 use super::{AppType, Group, GroupType, MAIN_GROUP, Machine, SessionToken};
 use crate::app::{Answer, Query, Read};
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::wire::Version;
+use crate::runtime::pipeline::timeline::Kind;
 use crate::types::error::{ClientError, Rejection, TokenError};
 use crate::types::machine::StateMachine;
-use crate::types::request::{Applied, SessionRequest};
+use crate::types::request::{Applied, Consistency, SessionRequest};
 
 fn rejected(error: TokenError) -> ClientError {
     ClientError::Rejected(Rejection::Token(error))
@@ -78,10 +79,12 @@ impl<T: GroupType> Group<T> {
         token: &mut SessionToken,
         write: impl Future<Output = Result<Applied<R>, ClientError>>,
     ) -> Result<R, ClientError> {
-        let (cluster, log) = self.target.locate(self.id()).await?;
-        floor_in(log, cluster, token)?;
+        let event = begin(Kind::Write, self.id());
+        let located = event.lend(self.target.locate(self.id(), Kind::Write)).await;
+        let (cluster, log) = event.check(located)?;
+        event.check(floor_in(log, cluster, token))?;
 
-        let outcome = write.await;
+        let outcome = event.lend(write).await;
         if let Ok(Applied { slot, .. }) | Err(ClientError::ReplyNotKept { slot }) = &outcome {
             token.advance(cluster, log.original, log.at(*slot)).expect("the token was checked");
         }
@@ -93,23 +96,26 @@ impl<T: GroupType> Group<T> {
         token: &mut SessionToken,
         read: impl FnOnce(Option<Version>) -> F,
     ) -> Result<R, ClientError> {
+        let kind = Kind::Read(Consistency::AtLeast(Slot::ZERO));
+        let event = begin(kind, self.id());
         let (cluster, original, floor) = if let Target::Remote(remote) = &*self.target
             && self.id() != MAIN_GROUP
             && let Some(original) = remote.channel.original()
         {
             // This saves a round trip, and the answer shows any recovery.
-            let seen = token.seen(remote.cluster, original).map_err(rejected)?;
+            let seen = event.check(token.seen(remote.cluster, original).map_err(rejected))?;
             (remote.cluster, original, seen.unwrap_or_default())
         } else {
-            let (cluster, log) = self.target.locate(self.id()).await?;
-            (cluster, log.original, floor_in(log, cluster, token)?)
+            let located = event.lend(self.target.locate(self.id(), kind)).await;
+            let (cluster, log) = event.check(located)?;
+            (cluster, log.original, event.check(floor_in(log, cluster, token))?)
         };
 
-        let Versioned { version, value, .. } = read(Some(floor)).await?;
+        let Versioned { version, value, .. } = event.check(event.lend(read(Some(floor))).await)?;
         if version < floor {
-            return Err(rejected(TokenError::Ahead(original)));
+            return event.check(Err(rejected(TokenError::Ahead(original))));
         }
-        token.advance(cluster, original, version).map_err(rejected)?;
+        event.check(token.advance(cluster, original, version).map_err(rejected))?;
         Ok(value)
     }
 }

@@ -11,6 +11,7 @@ use super::*;
 use crate::app::{Query, Read, Replicated};
 use crate::low_level::remote::client::routed::Route as _;
 use crate::low_level::remote::wire::Operation;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::switch::CALL_BYTES_MAX;
 use crate::runtime::wire::payload::Payload;
 use crate::service::routing::connector::{self, Wanted};
@@ -324,7 +325,10 @@ fn internal_groups_wrong_types_and_excessive_sizes_are_refused() {
         assert_fails(remote(2).await, "is internal");
         let (connection, _) = connector::open(site.settings(0), Wanted::AnyGroup).await.unwrap();
         let command = |cbor: u8| Operation::Command(None, Payload::one(vec![cbor].into()));
-        assert_fails(connection.attempt(group(2), command(5), PATIENCE, None).await, "is internal");
+        assert_fails(
+            connection.attempt(group(2), command(5), PATIENCE, None, &Timeline::default()).await,
+            "is internal",
+        );
         assert_eq!(sum_on(without(2), 2).await.execute(1).await, Ok(1));
 
         assert_fails(sum_on(without(3), 3).await.execute(1).await, "has its own codec");
@@ -333,7 +337,7 @@ fn internal_groups_wrong_types_and_excessive_sizes_are_refused() {
         let sum = sum_on(without(1), 1).await;
         assert_fails(sum.query(Total(CALL_BYTES_MAX)).await, "between hosts");
         assert_fails(
-            connection.attempt(group(1), command(0xff), PATIENCE, None).await,
+            connection.attempt(group(1), command(0xff), PATIENCE, None, &Timeline::default()).await,
             "the codec refused",
         );
         assert_eq!(sum.execute(1).await, Ok(2));

@@ -23,7 +23,7 @@ use crate::support::simulation::simulate;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const APP_GROUP: GroupId = GroupId::new(1);
+pub(super) const APP_GROUP: GroupId = GroupId::new(1);
 const TABLES_GROUP: GroupId = GroupId::new(2);
 const TIMED_OUT: Result<u64, ClientError> = Err(ClientError::Rejected(Rejection::TimedOut));
 const UNKNOWN: Result<u64, ClientError> = Err(ClientError::Unknown(Uncertainty::Timeout));
@@ -52,7 +52,7 @@ where
 }
 
 /// Starts four hosts with a group of each kind, which has three replicas.
-async fn start_hosts(cluster: &TestCluster) -> Vec<HostService> {
+pub(super) async fn start_hosts(cluster: &TestCluster) -> Vec<HostService> {
     let open = |settings| async {
         let kinds = Kinds::new().app("app", |_| Chores::default()).queries::<Chores, Chore>();
         let kinds = kinds.tables::<ChoreTables>("tables").queries::<Tables<ChoreTables>, Chore>();
@@ -70,7 +70,7 @@ async fn start_hosts(cluster: &TestCluster) -> Vec<HostService> {
     hosts
 }
 
-async fn without_replica<A: AppType>(hosts: &[HostService], group: GroupId) -> Group<A> {
+pub(super) async fn without_replica<A: AppType>(hosts: &[HostService], group: GroupId) -> Group<A> {
     let voters = hosts[0].placement(group).unwrap().voters;
     let host = hosts.iter().find(|host| !voters.contains(&host.id().unwrap()));
     host.unwrap().group(group).await.unwrap()

@@ -4,6 +4,7 @@ mod deadlines;
 mod executors;
 mod handles;
 mod queries;
+mod request_events;
 mod spans;
 mod tokens;
 mod waiting;

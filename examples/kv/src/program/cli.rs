@@ -24,7 +24,7 @@ Examples:
 In the repository, replace `kv` with `cargo run --release -p kv-server --`.
 
 Environment:
-  KV_LOG        Log level (default info), or a filter such as paxos::request=debug
+  KV_LOG        Log level (default info), or a filter such as paxos::requests=debug
   PAXOS_SECRET  For `kv run`: the cluster's secret, such as the output of `openssl rand -hex 32`
 
 The first word of an error reply tells the client what happened to its command:

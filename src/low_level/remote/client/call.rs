@@ -3,12 +3,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use paxos_core::ids::{GroupId, SessionId, SessionTtl};
+use paxos_core::ids::{GroupId, ReplicaId, SessionId, SessionTtl};
+use paxos_core::value::CommandKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::low_level::remote::client::progress::{OutcomeSender, Progress};
 use crate::low_level::remote::client::session::Number;
 use crate::low_level::remote::wire::{GROUP_BYTES, Operation, Version};
+use crate::runtime::pipeline::timeline::{Stage, Timeline};
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::Uncertainty;
 use crate::types::request::{Consistency, SessionRequest};
@@ -55,6 +57,32 @@ pub(crate) struct Call {
     pub(crate) number: Option<Number>,
     /// Set once an attempt has ended with an unknown outcome, so the command may have been applied.
     pub(crate) uncertainty: Option<Uncertainty>,
+    pub(crate) timeline: Timeline,
+}
+
+/// Notes in a request's timeline that an attempt goes to `node`.
+#[cold]
+pub(crate) fn note_sent(
+    timeline: &Timeline,
+    group: GroupId,
+    node: ReplicaId,
+    operation: &Operation,
+) {
+    timeline.begin_attempt(Stage::Remote);
+    timeline.set_group(group);
+    timeline.set_node(node);
+    timeline.set_session(match *operation {
+        Operation::Command(Some(SessionRequest { session, request, .. }), _) => {
+            CommandKind::InSession { session, request }
+        }
+        Operation::Open(session, ttl) => CommandKind::OpenSession { session, ttl },
+        Operation::Close(session) => CommandKind::CloseSession { session },
+        Operation::Command(None, _)
+        | Operation::Read(..)
+        | Operation::Describe
+        | Operation::VersionedRead(..)
+        | Operation::Wait(_) => return,
+    });
 }
 
 impl Call {

@@ -17,13 +17,14 @@ use bytes::BytesMut;
 use paxos_core::ids::{GroupId, SessionTtl};
 
 use crate::low_level::remote::after;
-use crate::low_level::remote::client::call::{Call, CallKind};
+use crate::low_level::remote::client::call::{Call, CallKind, note_sent};
 use crate::low_level::remote::client::options::{ATTEMPT_TIMEOUT, RemoteOptions};
 use crate::low_level::remote::client::session::Session;
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation, Outcome,
     ProtocolError, Request, Welcome,
 };
+use crate::runtime::pipeline::timeline::Stage;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 use crate::types::options::timeouts::STRETCH_MAX;
 use crate::types::request::Consistency;
@@ -199,6 +200,7 @@ impl Calls {
     }
 
     fn requeue(&mut self, call: Call) {
+        call.timeline.enter(Stage::Queued);
         if call.is_exactly_once() {
             self.session_queue.push_front(call);
         } else {
@@ -476,6 +478,13 @@ impl Calls {
         self.next_number += 1;
 
         let group = if let Sent::Call(call) = &sent { call.group() } else { None };
+        if let Sent::Call(call) = &sent
+            && call.timeline.is_on()
+            && let Some(welcome) = link.welcome
+        {
+            note_sent(&call.timeline, group.unwrap_or(welcome.group), welcome.replica, &operation);
+        }
+
         let first_limit = patience.map_or(left, |patience| patience.min(left));
         // An older node cannot say that it is working, so it gets only the patience, as its timeout.
         let timeout = if link.has_patience() { left } else { first_limit };

@@ -18,13 +18,14 @@ use crate::low_level::remote::client::progress::{Phase, Spares};
 use crate::low_level::remote::client::reconnect::Reconnector;
 use crate::low_level::remote::wire::{Outcome, WAITS_MAX};
 use crate::low_level::remote::{GRACE, after};
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 
 /// Delivers calls to one group.
 #[async_trait]
 pub(crate) trait Channel: Send + Sync {
     /// Sends a call, and retries it as its kind allows until the timeout.
-    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome;
+    async fn call(&self, kind: CallKind, timeout: Duration, timeline: &Timeline) -> Outcome;
 
     /// Returns the connection, if [`Channel::call`] only passes calls to it.
     fn as_connection(&self) -> Option<&Connection> {
@@ -75,7 +76,12 @@ impl Connection {
     }
 
     /// Like [`Channel::call`], without boxing the future.
-    pub(super) async fn send(&self, kind: CallKind, timeout: Duration) -> Outcome {
+    pub(super) async fn send(
+        &self,
+        kind: CallKind,
+        timeout: Duration,
+        timeline: &Timeline,
+    ) -> Outcome {
         let permit = if kind.is_wait() {
             Arc::clone(&self.wait_permits).acquire_owned().await.ok()
         } else {
@@ -88,8 +94,16 @@ impl Connection {
         let guard = self.spares.begin();
         let progress = guard.progress.clone();
         let (answer, answered) = guard.progress.channel();
-        let call =
-            Call { kind, deadline, progress, answer, permit, number: None, uncertainty: None };
+        let call = Call {
+            kind,
+            deadline,
+            progress,
+            answer,
+            permit,
+            number: None,
+            uncertainty: None,
+            timeline: timeline.clone(),
+        };
         self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
 
         if let Ok(Some(outcome)) =
@@ -108,8 +122,8 @@ impl Connection {
 
 #[async_trait]
 impl Channel for Connection {
-    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
-        self.send(kind, timeout).await
+    async fn call(&self, kind: CallKind, timeout: Duration, timeline: &Timeline) -> Outcome {
+        self.send(kind, timeout, timeline).await
     }
 
     fn as_connection(&self) -> Option<&Connection> {

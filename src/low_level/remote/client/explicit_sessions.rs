@@ -4,11 +4,14 @@ use core::time::Duration;
 
 use paxos_core::ids::{SessionId, SessionTtl, Slot};
 
-use crate::low_level::remote::client::RemoteClient;
 use crate::low_level::remote::client::call::CallKind;
 use crate::low_level::remote::client::session::random_id;
+use crate::low_level::remote::client::{RemoteClient, encoded, has_error_reply};
 use crate::low_level::remote::wire::SESSION_ID_MASK;
+use crate::runtime::pipeline::request_event::RequestEvent;
+use crate::runtime::pipeline::timeline::Kind;
 use crate::runtime::wire::payload::Payload;
+use crate::types::codec::CodecError;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::{Applied, SessionRequest};
@@ -36,9 +39,8 @@ impl<M: StateMachine> RemoteClient<M> {
         session: SessionId,
         ttl: Duration,
     ) -> Result<Slot, ClientError> {
-        check_range(session)?;
-        let opened = self.call(CallKind::Open(session, SessionTtl::from_duration(ttl))).await?;
-        Ok(opened.slot)
+        let call = CallKind::Open(session, SessionTtl::from_duration(ttl));
+        self.change_session(Kind::OpenSession, session, call).await
     }
 
     /// Closes a session. Its records are dropped, and no further request in it is applied.
@@ -48,8 +50,20 @@ impl<M: StateMachine> RemoteClient<M> {
     /// As [`RemoteClient::execute`]; it is always safe to close again.
     /// [`Rejection::CloseUnsupported`] if the connected node runs an older release.
     pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
-        check_range(session)?;
-        Ok(self.call(CallKind::Close(session)).await?.slot)
+        self.change_session(Kind::CloseSession, session, CallKind::Close(session)).await
+    }
+
+    async fn change_session(
+        &self,
+        kind: Kind,
+        session: SessionId,
+        call: CallKind,
+    ) -> Result<Slot, ClientError> {
+        let event = RequestEvent::begin(kind);
+        event.check(check_range(session))?;
+        let slot = event.check(self.call(call, &event).await)?.slot;
+        event.succeed(slot, || false);
+        Ok(slot)
     }
 
     /// Sends a command in a caller-managed session, and retries it on other nodes until the
@@ -65,10 +79,9 @@ impl<M: StateMachine> RemoteClient<M> {
         name: SessionRequest,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
-        check_range(name.session)?;
         let payload = Payload::encode(&*self.codec, &command);
         drop(command);
-        self.send_as(payload.map(|payload| CallKind::InSession(name, payload))).await
+        self.send_as(in_session(name, payload), M::is_error_reply).await
     }
 
     /// Like [`RemoteClient::execute_in_session`], for a group of commands as in
@@ -82,11 +95,18 @@ impl<M: StateMachine> RemoteClient<M> {
         name: SessionRequest,
         commands: Vec<M::Command>,
     ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
-        check_range(name.session)?;
         let payload = Payload::group(&*self.codec, &commands);
         drop(commands);
-        self.send_as(payload.map(|payload| CallKind::InSession(name, payload))).await
+        self.send_as(in_session(name, payload), has_error_reply::<M, _>).await
     }
+}
+
+fn in_session(
+    name: SessionRequest,
+    payload: Result<Payload, CodecError>,
+) -> Result<CallKind, ClientError> {
+    check_range(name.session)?;
+    encoded(payload.map(|payload| CallKind::InSession(name, payload)))
 }
 
 /// Refuses an id that the node would truncate (rule C1), and so confuse with another.

@@ -1,6 +1,6 @@
 //! The remote client's public API. A background task owns the link, and ends with the last clone.
 
-pub(super) mod call;
+pub(crate) mod call;
 pub(crate) mod calls;
 pub(crate) mod channel;
 mod explicit_sessions;
@@ -29,6 +29,8 @@ use crate::low_level::remote::client::channel::{Channel, Connection};
 use crate::low_level::remote::client::options::{ConnectError, RemoteOptions};
 use crate::low_level::remote::wire::Done;
 use crate::runtime::compat::without_defaults;
+use crate::runtime::pipeline::request_event::RequestEvent;
+use crate::runtime::pipeline::timeline::{Kind, Timeline};
 use crate::runtime::wire::payload::Payload;
 use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::types::error::{ClientError, Rejection};
@@ -213,7 +215,7 @@ impl<M: StateMachine> RemoteClient<M> {
             Delivery::ExactlyOnce => CallKind::ExactlyOnce,
             Delivery::AtMostOnce => CallKind::AtMostOnce,
         };
-        self.send_as::<M::Reply>(payload.map(kind))
+        self.send_as(encoded(payload.map(kind)), M::is_error_reply)
     }
 
     /// Applies `commands` exactly once, in order and with no other command between them, and
@@ -238,37 +240,46 @@ impl<M: StateMachine> RemoteClient<M> {
         }
         let payload = Payload::group(&*self.codec, &commands);
         drop(commands);
-        self.send_as(payload.map(CallKind::ExactlyOnce)).await
+        self.send_as(encoded(payload.map(CallKind::ExactlyOnce)), has_error_reply::<M, _>).await
     }
 
     /// Sends a command, unless it failed to encode, and decodes its reply.
     async fn send_as<T: DeserializeOwned>(
         &self,
-        kind: Result<CallKind, CodecError>,
+        kind: Result<CallKind, ClientError>,
+        is_error_reply: fn(&T) -> bool,
     ) -> Result<Applied<T>, ClientError> {
-        let kind = kind.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
-        let Done { slot, payload } = self.call_with_commands(kind).await?;
+        let event = RequestEvent::begin(Kind::Write);
+        let kind = event.check(kind)?;
+        let Done { slot, payload } = event.check(self.call_with_commands(kind, &event).await)?;
         match self.decode_response(&payload) {
-            Ok(reply) => Ok(Applied { slot, reply }),
+            Ok(reply) => {
+                event.succeed(slot, || is_error_reply(&reply));
+                Ok(Applied { slot, reply })
+            }
             Err(error) => {
                 tracing::warn!(
                     slot = slot.number(),
                     %error,
                     "a command was applied, but its reply is unreadable"
                 );
-                Err(ClientError::ReplyNotKept { slot })
+                event.check(Err(ClientError::ReplyNotKept { slot }))
             }
         }
     }
 
     /// Sends commands. If the node lacks fields that hold their defaults, sends the commands again
     /// without them, so each attempt is shorter than the last. Rule U7.
-    async fn call_with_commands(&self, mut kind: CallKind) -> Result<Done, ClientError> {
+    async fn call_with_commands(
+        &self,
+        mut kind: CallKind,
+        timeline: &Timeline,
+    ) -> Result<Done, ClientError> {
         let connection = self.channel.as_connection();
         loop {
             let outcome = match connection {
-                Some(connection) => connection.send(kind.clone(), self.timeout).await,
-                None => self.call(kind.clone()).await,
+                Some(connection) => connection.send(kind.clone(), self.timeout, timeline).await,
+                None => self.call(kind.clone(), timeline).await,
             };
             if let Err(ClientError::Rejected(Rejection::Unsupported(why))) = &outcome
                 && let Some(inspector) = self.codec.inspector()
@@ -288,9 +299,17 @@ impl<M: StateMachine> RemoteClient<M> {
         checked::decode(bytes, Some(Limits::response(self.codec.nesting_max())))
     }
 
-    async fn call(&self, kind: CallKind) -> Result<Done, ClientError> {
-        self.channel.call(kind, self.timeout).await
+    async fn call(&self, kind: CallKind, timeline: &Timeline) -> Result<Done, ClientError> {
+        self.channel.call(kind, self.timeout, timeline).await
     }
+}
+
+fn encoded(kind: Result<CallKind, CodecError>) -> Result<CallKind, ClientError> {
+    kind.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))
+}
+
+fn has_error_reply<M: StateMachine, R: AsRef<[M::Reply]>>(replies: &R) -> bool {
+    replies.as_ref().iter().any(M::is_error_reply)
 }
 
 impl<M: StateMachine> RemoteClient<M>
@@ -320,8 +339,9 @@ where
         consistency: Consistency,
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
-        let query = self.encode_query(&query)?;
-        self.read_encoded(consistency, query).await
+        let event = RequestEvent::begin(Kind::Read(consistency));
+        let query = event.check(self.encode_query(&query))?;
+        self.read_encoded(consistency, query, &event).await
     }
 
     pub(crate) fn encode_query(&self, query: &M::Query) -> Result<Bytes, ClientError> {
@@ -333,9 +353,12 @@ where
         &self,
         consistency: Consistency,
         query: Bytes,
+        timeline: &Timeline,
     ) -> Result<M::Answer, ClientError> {
-        let answer = self.call(CallKind::Read(consistency, query)).await?;
-        self.decode_answer(&answer.payload)
+        let done = self.call(CallKind::Read(consistency, query), timeline).await;
+        let outcome = done.and_then(|done| self.decode_answer(&done.payload));
+        timeline.finish(&outcome);
+        outcome
     }
 
     pub(crate) fn decode_answer(&self, answer: &[u8]) -> Result<M::Answer, ClientError> {

@@ -31,6 +31,7 @@ use crate::low_level::remote::client::calls::Timeouts;
 use crate::low_level::remote::client::channel::{Channel, Connection};
 use crate::low_level::remote::client::session::{Number, Session};
 use crate::low_level::remote::wire::{Operation, Outcome};
+use crate::runtime::pipeline::timeline::{Stage, Timeline};
 use crate::runtime::wire::payload::Payload;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 use crate::types::request::SessionRequest;
@@ -54,6 +55,7 @@ pub(crate) trait Route: Send + Sync {
         operation: Operation,
         timeout: Duration,
         patience: Option<Duration>,
+        timeline: &Timeline,
     ) -> Outcome;
 }
 
@@ -65,8 +67,9 @@ impl Route for Connection {
         operation: Operation,
         timeout: Duration,
         patience: Option<Duration>,
+        timeline: &Timeline,
     ) -> Outcome {
-        match self.send(CallKind::Attempt(group, operation, patience), timeout).await {
+        match self.send(CallKind::Attempt(group, operation, patience), timeout, timeline).await {
             // Only that host has stopped, and the connection moves to another.
             Err(ClientError::Rejected(Rejection::Stopped)) => {
                 Err(ClientError::Rejected(Rejection::Unreachable))
@@ -152,7 +155,7 @@ impl Drop for Ticket<'_> {
 /// The [`Channel`] to one group over a [`Route`].
 pub(crate) struct RoutedChannel {
     pub(crate) home: HomeRuntime,
-    group: GroupId,
+    pub(crate) group: GroupId,
     route: Arc<dyn Route>,
     session: Arc<GroupSession>,
     timeouts: Timeouts,
@@ -160,7 +163,8 @@ pub(crate) struct RoutedChannel {
 
 #[async_trait]
 impl Channel for RoutedChannel {
-    async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
+    async fn call(&self, kind: CallKind, timeout: Duration, timeline: &Timeline) -> Outcome {
+        timeline.set_group(self.group);
         let deadline = after(time::now(), timeout);
         let in_flight = &self.session.in_flight;
         let _permit = if let Ok(permit) = in_flight.try_acquire() {
@@ -174,7 +178,9 @@ impl Channel for RoutedChannel {
         };
 
         let operation = match kind {
-            CallKind::ExactlyOnce(payload) => return self.execute(payload, deadline).await,
+            CallKind::ExactlyOnce(payload) => {
+                return self.execute(payload, deadline, timeline).await;
+            }
             CallKind::AtMostOnce(payload) => Operation::Command(None, payload),
             CallKind::InSession(name, payload) => Operation::Command(Some(name), payload),
             CallKind::Open(session, ttl) => Operation::Open(session, ttl),
@@ -182,13 +188,13 @@ impl Channel for RoutedChannel {
             CallKind::Read(consistency, query) => Operation::Read(consistency, query),
             CallKind::Attempt(..) => unreachable!("single attempts go to the route"),
         };
-        self.send(operation, deadline).await
+        self.send(operation, deadline, timeline).await
     }
 }
 
 impl RoutedChannel {
     /// Sends a command in the group's session, or in a new one if that has expired.
-    async fn execute(&self, payload: Payload, deadline: Instant) -> Outcome {
+    async fn execute(&self, payload: Payload, deadline: Instant, timeline: &Timeline) -> Outcome {
         loop {
             let Some(ticket) = self.session.allocate() else {
                 self.home.call(self.open_session(deadline)).await.map_err(ClientError::Rejected)?;
@@ -196,7 +202,7 @@ impl RoutedChannel {
             };
 
             let operation = Operation::Command(Some(ticket.name), payload.clone());
-            let outcome = self.send(operation, deadline).await;
+            let outcome = self.send(operation, deadline, timeline).await;
             if outcome != Err(ClientError::Rejected(Rejection::SessionUnknown)) {
                 return outcome;
             }
@@ -205,6 +211,7 @@ impl RoutedChannel {
             if time::now() >= deadline {
                 return outcome;
             }
+            timeline.enter(Stage::Queued);
         }
     }
 
@@ -218,7 +225,9 @@ impl RoutedChannel {
         let ttl = SessionTtl::from_duration(self.timeouts.session_ttl);
         loop {
             let Some(session) = self.session.state().start_open() else { return Ok(()) };
-            let outcome = self.retry(Operation::Open(session, ttl), deadline, true).await;
+            let outcome = self
+                .retry(Operation::Open(session, ttl), deadline, true, &Timeline::default())
+                .await;
             self.session.state().answered(outcome.is_ok());
 
             let rejection = match outcome {
@@ -244,12 +253,13 @@ impl RoutedChannel {
         operation: Operation,
         timeout: Duration,
         patience: Option<Duration>,
+        timeline: &Timeline,
     ) -> Outcome {
         let doublings = self.session.doublings.load(Ordering::Relaxed);
         let began = (doublings > 0).then(time::now);
         let outcome = self
             .home
-            .call_pinned(self.route.attempt(self.group, operation, timeout, patience))
+            .call_pinned(self.route.attempt(self.group, operation, timeout, patience, timeline))
             .await;
 
         let is_quick =
@@ -276,20 +286,27 @@ impl RoutedChannel {
         &self,
         operation: Operation,
         deadline: Instant,
+        timeline: &Timeline,
     ) -> impl Future<Output = Outcome> {
         let can_move = is_repeatable(&operation);
-        self.retry(operation, deadline, can_move)
+        self.retry(operation, deadline, can_move, timeline)
     }
 
     /// `can_move` says whether the caller can go on if an attempt ends early, with an unknown outcome.
-    async fn retry(&self, operation: Operation, deadline: Instant, can_move: bool) -> Outcome {
+    async fn retry(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+        can_move: bool,
+        timeline: &Timeline,
+    ) -> Outcome {
         let is_repeatable = is_repeatable(&operation);
         let mut uncertainty = None;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let left = deadline.saturating_duration_since(time::now());
             let patience = can_move.then(|| self.attempt_limit().min(left));
-            let outcome = self.attempt(operation.clone(), left, patience).await;
+            let outcome = self.attempt(operation.clone(), left, patience, timeline).await;
 
             let (error, may_retry) = match (outcome, uncertainty) {
                 (Err(ClientError::Unknown(_)), _) if operation.is_read() => {
@@ -316,6 +333,7 @@ impl RoutedChannel {
                 return Err(error);
             }
 
+            timeline.enter(Stage::Queued);
             self.home.sleep(backoff.next_pause()).await;
         }
     }
@@ -348,6 +366,7 @@ mod tests {
             _: Operation,
             timeout: Duration,
             patience: Option<Duration>,
+            _: &Timeline,
         ) -> Outcome {
             if patience.unwrap_or(timeout) < self.0 {
                 return Err(ClientError::Unknown(Uncertainty::Timeout));
@@ -363,7 +382,9 @@ mod tests {
             Sessions::new(Timeouts { attempt_min: None, attempt, session_ttl: attempt }, 1);
         let channel = sessions.channel(GroupId::new(1), Arc::new(SlowGroup(attempt * 3)));
 
-        let outcome = channel.call(CallKind::ExactlyOnce(Payload::default()), attempt * 10).await;
+        let outcome = channel
+            .call(CallKind::ExactlyOnce(Payload::default()), attempt * 10, &Timeline::default())
+            .await;
         assert!(outcome.is_ok(), "{outcome:?}");
         assert_eq!(channel.attempt_limit(), attempt, "a quick answer restores the limit");
     }

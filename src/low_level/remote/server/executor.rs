@@ -19,6 +19,7 @@ use crate::low_level::node::Node;
 use crate::low_level::node::client::{Client, ReplyTo};
 use crate::low_level::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
 use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::pipeline::timeline::Kind;
 use crate::runtime::shared::Shared;
 use crate::runtime::wire::payload::Payload;
 use crate::types::codec::{CodecError, CommandCodec, Limits, checked};
@@ -174,17 +175,22 @@ impl<M: StateMachine> NodeExecutor<M> {
         payload: Payload,
         removes_defaults: bool,
     ) -> Outcome {
-        client.wait_for_level().await?;
-        let payload = self.validate(payload, removes_defaults)?;
+        let event = client.begin(Kind::Write);
+        event.check(client.wait_for_level().await)?;
+        let payload = event.check(self.validate(payload, removes_defaults))?;
 
         let limits = Limits::response(self.codec.nesting_max());
         let name =
             name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
         let (slot, reply) = if payload.is_group {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::GROUP).await?;
+            let outcome = client.attempt_encoded(name, payload, ReplyTo::GROUP, &event).await;
+            event.finish_group::<M>(&outcome);
+            let applied = outcome?;
             (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         } else {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::COMMAND).await?;
+            let outcome = client.attempt_encoded(name, payload, ReplyTo::COMMAND, &event).await;
+            event.finish_write(&outcome, M::is_error_reply);
+            let applied = outcome?;
             (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         };
 
@@ -196,22 +202,27 @@ impl<M: StateMachine> NodeExecutor<M> {
                     %error,
                     "applied a command, but cannot send its reply"
                 );
-                Err(ClientError::ReplyNotKept { slot })
+                event.check(Err(ClientError::ReplyNotKept { slot }))
             }
         }
     }
 
     async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
+        let event = client.begin(Kind::Read(consistency));
         let Some(queries) = &self.queries else {
-            return Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())));
+            return event
+                .check(Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned()))));
         };
 
         let nesting_max = self.codec.nesting_max();
         let query = (queries.decode)(query, Limits::request(nesting_max));
-        let answer = client.read(consistency, query.map_err(codec_rejection)?).await?;
+        let query = event.check(query.map_err(codec_rejection))?;
+        let answer = event.lend(client.read(consistency, query)).await?;
         match (queries.encode)(&answer, Limits::response(nesting_max)) {
             Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
-            Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
+            Err(error) => {
+                event.check(Err(ClientError::Rejected(Rejection::Answer(error.to_string()))))
+            }
         }
     }
 }

@@ -31,6 +31,7 @@ impl Route for Script {
         operation: Operation,
         _: Duration,
         _: Option<Duration>,
+        _: &Timeline,
     ) -> Outcome {
         self.attempts.lock().unwrap().push(operation);
         self.outcomes.lock().unwrap().pop_front().expect("an attempt too many")
@@ -45,8 +46,10 @@ async fn run(kind: fn(Payload) -> CallKind, outcomes: &[Outcome]) -> (Outcome, V
     let sessions =
         Sessions::new(Timeouts { attempt: minute, attempt_min: None, session_ttl: minute }, 1);
 
-    let outcome =
-        sessions.channel(GROUP, script.clone()).call(kind(Payload::default()), minute).await;
+    let outcome = sessions
+        .channel(GROUP, script.clone())
+        .call(kind(Payload::default()), minute, &Timeline::default())
+        .await;
     let attempts = script.attempts.lock().unwrap().clone();
     assert_eq!(attempts.len(), outcomes.len());
     (outcome, attempts)

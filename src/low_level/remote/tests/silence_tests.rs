@@ -19,6 +19,7 @@ use crate::low_level::remote::client::call::CallKind;
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
 use crate::low_level::remote::client::channel::{Channel as _, Connection};
 use crate::low_level::remote::wire::{self, Assembler, Frame, Welcome};
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::wire::payload::Payload;
 use crate::sim::run_script;
 use crate::types::error::{ClientError, Rejection};
@@ -128,7 +129,9 @@ async fn send(kind: fn(Payload) -> CallKind, round_trip: Duration, fault: Fault)
     let nodes = Nodes { fault, fault_at, round_trip, links: Arc::default() };
     let options = RemoteOptions { group: GROUP, ..RemoteOptions::new(CLUSTER) };
     let connection = Connection::open(Arc::new(nodes.clone()), options).await.unwrap();
-    let call = || connection.call(kind(Payload::one(Bytes::from_static(b"c"))), 5 * SECOND);
+    let timeline = Timeline::default();
+    let call =
+        || connection.call(kind(Payload::one(Bytes::from_static(b"c"))), 5 * SECOND, &timeline);
     call().await.unwrap();
 
     tokio::time::sleep_until(fault_at).await;

@@ -24,6 +24,10 @@ impl AnyQuery for Named {
     fn is_gone(&self) -> bool {
         self.is_gone
     }
+
+    fn timeline(&self) -> Option<&Timeline> {
+        None
+    }
 }
 
 impl Waiter {
@@ -74,7 +78,7 @@ const APPLIED: Applied<u8> = Applied { slot: Slot::FIRST, reply: 7 };
 
 #[test]
 fn reply_wakes_only_the_task_that_polled_last() {
-    let (reply_tx, mut reply_rx) = channel::<u8>();
+    let (reply_tx, mut reply_rx) = channel::<u8>(Timeline::default());
     let (first, first_count) = counting_waker();
     let (last, last_count) = counting_waker();
     for waker in [&first, &last] {
@@ -88,7 +92,7 @@ fn reply_wakes_only_the_task_that_polled_last() {
 
 #[test]
 fn error_is_not_replaced_when_the_sender_is_dropped() {
-    let (reply_tx, mut reply_rx) = channel::<u8>();
+    let (reply_tx, mut reply_rx) = channel::<u8>(Timeline::default());
     let busy = ClientError::Rejected(Rejection::Busy);
     Waiter::Command(reply_tx).fail(busy.clone(), None);
     assert_eq!(try_recv(&mut reply_rx), Some(Err(busy)));
@@ -96,7 +100,7 @@ fn error_is_not_replaced_when_the_sender_is_dropped() {
 
 #[test]
 fn caller_that_has_gone_is_noticed_and_not_woken() {
-    let (reply_tx, mut reply_rx) = channel::<u8>();
+    let (reply_tx, mut reply_rx) = channel::<u8>(Timeline::default());
     let (waker, count) = counting_waker();
     assert!(reply_rx.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
     assert!(!reply_tx.is_closed());

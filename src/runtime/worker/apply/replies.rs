@@ -13,6 +13,7 @@ use super::beside::ReadsBeside;
 use crate::runtime::pipeline::reply::{Failed, Query, ReplySender, Waiter};
 use crate::runtime::pipeline::run::{Callers, Retry};
 use crate::runtime::pipeline::session::{RequestPosition, opens};
+use crate::runtime::pipeline::timeline::{self, Stage};
 use crate::runtime::pipeline::wait_list::WaitList;
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::worker::dedup::Disposition;
@@ -36,8 +37,8 @@ pub(super) struct Held<R> {
 
 impl<M: StateMachine> Applier<M> {
     /// Returns a span for each of the `count` commands that the state machine gets, unless none of
-    /// them was sent in one.
-    pub(super) fn command_spans(
+    /// them was sent in one. Notes in the timelines of their callers that it gets them now.
+    pub(super) fn begin_commands(
         &self,
         batch: &paxos_core::value::Batch,
         groups: &[usize],
@@ -56,6 +57,9 @@ impl<M: StateMachine> Applier<M> {
             if command.client == self.client
                 && let Some(callers) = list.waiters.callers(command.request.number())
             {
+                if timeline::may_be_on() {
+                    callers.timelines().for_each(|timeline| timeline.enter(Stage::Applying));
+                }
                 for index in 0..len {
                     let Some(span) = callers.span(index) else { continue };
                     let spans = spans.get_or_insert_with(|| vec![Span::none(); count]);
@@ -159,7 +163,7 @@ impl<M: StateMachine> Applier<M> {
             Waiter::Group(reply_tx) => {
                 self.reply(reply_tx, group, command, disposition, slot, position);
             }
-            Waiter::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
+            Waiter::Session(reply_tx, _) => drop(reply_tx.send(Ok(slot))),
             Waiter::Query(_) => unreachable!("only commands are numbered"),
         }
     }
@@ -258,6 +262,7 @@ impl<M: StateMachine> Applier<M> {
             let Some(read) = next else { break };
 
             let Some(read) = self.unless_trivial(read) else { continue };
+            read.waiter.enter(Stage::Applying);
             match &mut beside {
                 Some(beside) => {
                     beside.push(read, |query, span| self.machine.query_in_span(query, span));
@@ -289,7 +294,7 @@ impl<M: StateMachine> Applier<M> {
                 }
                 shared.reject(read, ClientError::Rejected(Rejection::Diverged));
             }
-            Waiter::Session(barrier) => {
+            Waiter::Session(barrier, _) => {
                 shared.admission.release(read.load.bucket, 1);
                 // The caller may have stopped waiting.
                 let _ = barrier.send(Ok(self.applied));

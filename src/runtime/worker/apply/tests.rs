@@ -30,6 +30,7 @@ use crate::runtime::pipeline::admission::Load;
 use crate::runtime::pipeline::reply::{self, ReplyReceiver, Waiter};
 use crate::runtime::pipeline::run::{Callers, Run};
 use crate::runtime::pipeline::session::OwnSession;
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
 use crate::runtime::snapshot::image;
 use crate::runtime::snapshot::tests::meta;
@@ -123,7 +124,8 @@ impl Bed {
         let config = Config::default();
         let replica =
             Replica::recover(config.clone(), recovered, Slot::ZERO, 1, Time::ZERO).unwrap();
-        let published = Published::first(&replica, TransportCounters::default());
+        let published =
+            Published::first(GroupId::default(), &replica, TransportCounters::default());
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
         let meters = Arc::new(Meters::new());
         let options = NodeOptions { digest_slots, ..NodeOptions::default() };
@@ -180,7 +182,7 @@ impl Bed {
 
     /// Registers a waiter for request `number`.
     fn wait(&mut self, number: u64) -> Told {
-        let (answer, told) = reply::channel();
+        let (answer, told) = reply::channel(Timeline::default());
         let deadline = Time::from_nanos(u64::MAX);
         let waiter = Waiter::Command(answer);
         let load = Load::default();
@@ -328,7 +330,7 @@ async fn each_caller_in_a_run_gets_its_own_reply_also_on_a_retry() {
 
     // Each attempt has one caller left.
     for (number, index, reply) in [(1, 1, 2), (2, 2, 3), (3, 0, 1)] {
-        let (answer, told) = reply::channel();
+        let (answer, told) = reply::channel(Timeline::default());
         let waiter = Waiter::Command(answer);
         let deadline = Time::from_nanos(u64::MAX);
         let mut callers = Callers::Run(Arc::clone(&run), Vec::new());

@@ -21,7 +21,7 @@ Examples:
 In the repository, replace `shard-store` with `cargo run --release -p shard-store --`.
 
 Environment:
-  SHARD_STORE_LOG  Log level (default info), or a filter such as paxos::request=debug
+  SHARD_STORE_LOG  Log level (default info), or a filter such as paxos::requests=debug
   PAXOS_SECRET     For `run`: the cluster's secret, such as the output of `openssl rand -hex 32`
 
 The first word of an error reply tells the client what happened to its command:

@@ -19,7 +19,7 @@ Examples:
 In the repository, replace `topics` with `cargo run --release -p topics --`.
 
 Environment:
-  TOPICS_LOG    Log level, or a filter such as paxos::request=debug
+  TOPICS_LOG    Log level, or a filter such as paxos::requests=debug
   PAXOS_SECRET  For `run`: the cluster's secret, such as the output of `openssl rand -hex 32`
 
 examples/topics/docs/operations.md lists the limits and the differences from Kafka.";

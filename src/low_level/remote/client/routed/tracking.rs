@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout_at};
 use super::{PAUSE_MAX, RoutedChannel, is_transient};
 use crate::low_level::remote::after;
 use crate::low_level::remote::wire::{Done, Operation, Version};
+use crate::runtime::pipeline::timeline::Timeline;
 use crate::types::error::{ClientError, Rejection};
 
 /// The most versioned reads of a group in flight. One command wakes all waiters, whose reads must
@@ -122,6 +123,7 @@ impl RoutedChannel {
         self: &Arc<Self>,
         operation: Operation,
         timeout: Duration,
+        timeline: Timeline,
     ) -> Result<Versioned<Bytes>, ClientError> {
         let deadline = after(time::now(), timeout);
         let channel = Arc::clone(self);
@@ -131,7 +133,7 @@ impl RoutedChannel {
             let permit =
                 timeout_at(deadline.into(), channel.session.tracking.reads.acquire()).await;
             let _permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
-            channel.send_versioned(operation, deadline).await
+            channel.send_versioned(operation, deadline, &timeline).await
         };
         self.home.create(|| task.spawn(read));
 
@@ -143,9 +145,10 @@ impl RoutedChannel {
         &self,
         operation: Operation,
         deadline: Instant,
+        timeline: &Timeline,
     ) -> Result<Versioned<Bytes>, ClientError> {
         let malformed = || ClientError::Rejected(Rejection::Answer("it has no version".to_owned()));
-        let done = self.send(operation, deadline).await?;
+        let done = self.send(operation, deadline, timeline).await?;
         let versioned = Versioned::decode(done).ok_or_else(malformed)?;
 
         self.session.tracking.original.get_or_init(|| versioned.original);
@@ -181,7 +184,10 @@ impl RoutedChannel {
             let Some(awaited) = awaited else { return };
 
             let deadline = after(time::now(), self.timeouts.attempt);
-            match self.send_versioned(Operation::Wait(awaited), deadline).await {
+            match self
+                .send_versioned(Operation::Wait(awaited), deadline, &Timeline::default())
+                .await
+            {
                 Ok(reached) => tracking.advance(reached.next_version()),
                 Err(ClientError::Rejected(rejection)) if is_transient(&rejection) => {
                     sleep(PAUSE_MAX).await;

@@ -1,0 +1,190 @@
+//! Decides whether a local client retries a command, and keeps its payload for that.
+
+use bytes::Bytes;
+
+use crate::runtime::wire::payload::Payload;
+use crate::types::codec::short_lived;
+use crate::types::error::{ClientError, Rejection, Uncertainty};
+
+/// Payloads up to this size are copied for retries. Sharing them would make every task on the path
+/// write to the same reference count.
+const COPIED_LEN_MAX: usize = 64;
+
+/// A payload kept for a retry.
+pub(super) enum RetryPayload {
+    Copied(u8, [u8; COPIED_LEN_MAX]),
+    InBlock(Payload),
+    Shared(Payload),
+}
+
+impl RetryPayload {
+    pub(super) fn of(payload: &Payload) -> Self {
+        let mut copy = [0; COPIED_LEN_MAX];
+        let bytes = &payload.bytes;
+        match (copy.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
+            (Some(prefix), Ok(len)) if !payload.is_group => {
+                prefix.copy_from_slice(bytes);
+                Self::Copied(len, copy)
+            }
+            _ => match short_lived::copy(bytes) {
+                Some(bytes) => Self::InBlock(Payload { bytes, ..*payload }),
+                None => Self::Shared(payload.clone()),
+            },
+        }
+    }
+
+    pub(super) fn payload(&self) -> Payload {
+        match self {
+            Self::Copied(len, copy) => {
+                Payload::one(Bytes::copy_from_slice(&copy[..usize::from(*len)]))
+            }
+            // The log must not keep the block.
+            Self::InBlock(payload) => {
+                Payload { bytes: Bytes::copy_from_slice(&payload.bytes), ..*payload }
+            }
+            Self::Shared(payload) => payload.clone(),
+        }
+    }
+}
+
+/// Whether an earlier attempt may have applied the command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Attempt {
+    /// It was certainly not applied.
+    First,
+    /// The earlier outcome is unknown, for this reason.
+    After(Uncertainty),
+}
+
+/// The next step for a command that was sent in a session.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Next<T> {
+    /// Return this outcome.
+    Done(Result<T, ClientError>),
+    /// Retry unchanged: the outcome is unknown, for this reason.
+    Retry(Uncertainty),
+    /// Retry in a new session: the command was certainly not applied.
+    RetryInNewSession,
+}
+
+impl Attempt {
+    /// Decides the next step from this attempt's outcome and the earlier ones.
+    pub(super) fn next_step<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
+        match (outcome, self) {
+            (Err(ClientError::Unknown(reason)), _) => match reason {
+                Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped => {
+                    Next::Retry(reason)
+                }
+                Uncertainty::Timeout | Uncertainty::Stopped | Uncertainty::SessionLost => {
+                    Next::Done(Err(ClientError::Unknown(reason)))
+                }
+            },
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => {
+                Next::RetryInNewSession
+            }
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
+                Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
+            }
+            // This attempt was not applied, but an earlier one may have been.
+            (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(reason)) => {
+                Next::Retry(reason)
+            }
+            (Err(ClientError::Rejected(_)), Self::After(reason)) => {
+                Next::Done(Err(ClientError::Unknown(reason)))
+            }
+            (outcome, _) => Next::Done(outcome),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::Slot;
+
+    use super::*;
+
+    const REASONS: [Uncertainty; 3] =
+        [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Skipped];
+
+    #[test]
+    fn retry_payload_is_preserved_at_any_length() {
+        for len in [0, 1, COPIED_LEN_MAX - 1, COPIED_LEN_MAX, COPIED_LEN_MAX + 1, 300, 1000] {
+            for is_group in [false, true] {
+                let bytes = (0..len).map(|byte| byte as u8).collect();
+                let payload = Payload::new(bytes, is_group);
+                let retry_payload = RetryPayload::of(&payload);
+                assert_eq!(
+                    (retry_payload.payload(), retry_payload.payload()),
+                    (payload.clone(), payload)
+                );
+
+                assert_eq!(
+                    matches!(retry_payload, RetryPayload::Copied(..)),
+                    len <= COPIED_LEN_MAX && !is_group
+                );
+            }
+        }
+    }
+
+    /// **S7** A command is retried only in its original session and with its original number,
+    /// unless it certainly was not applied. It is reported as rejected only if no attempt can have
+    /// applied it.
+    #[test]
+    fn rejects_only_if_no_attempt_may_have_applied() {
+        let rejections = [
+            Rejection::NoLeader,
+            Rejection::Busy,
+            Rejection::StorageFull,
+            Rejection::Superseded,
+            Rejection::Stopped,
+            Rejection::StaleRequest,
+            Rejection::SessionUnknown,
+        ];
+
+        for reason in REASONS {
+            for rejection in &rejections {
+                let outcome: Result<u64, _> = Err(ClientError::Rejected(rejection.clone()));
+                let told = Err(ClientError::Rejected(rejection.clone()));
+                let lost_session = Err(ClientError::Unknown(Uncertainty::SessionLost));
+                let (first, later) = if *rejection == Rejection::SessionUnknown {
+                    (Next::RetryInNewSession, Next::Done(lost_session))
+                } else if *rejection == Rejection::Superseded {
+                    (Next::Done(told), Next::Retry(reason))
+                } else {
+                    (Next::Done(told), Next::Done(Err(ClientError::Unknown(reason))))
+                };
+
+                assert_eq!(Attempt::First.next_step(outcome.clone()), first, "{rejection}");
+                assert_eq!(
+                    Attempt::After(reason).next_step(outcome),
+                    later,
+                    "{rejection} after {reason}"
+                );
+            }
+        }
+    }
+
+    /// S7: only a command whose outcome is unknown is retried.
+    #[test]
+    fn retries_lost_requests_but_not_final_outcomes() {
+        for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {
+            for reason in REASONS {
+                let outcome: Result<u64, _> = Err(ClientError::Unknown(reason));
+                assert_eq!(attempt.next_step(outcome), Next::Retry(reason));
+            }
+
+            let slot = Slot::new(7);
+            let ends = [
+                Ok(1),
+                Err(ClientError::ReplyNotKept { slot }),
+                Err(ClientError::Unknown(Uncertainty::Timeout)),
+                Err(ClientError::Unknown(Uncertainty::Stopped)),
+                Err(ClientError::Unknown(Uncertainty::SessionLost)),
+            ];
+
+            for outcome in ends {
+                assert_eq!(attempt.next_step(outcome.clone()), Next::Done(outcome));
+            }
+        }
+    }
+}

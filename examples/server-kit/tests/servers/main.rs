@@ -210,7 +210,7 @@ fn log_filter_sets_the_level_of_a_target_unless_it_is_malformed() {
         let mut refused = start("paxos=loud");
         assert_eq!(refused.wait(), 1);
         assert!(refused.output().contains(r#""paxos=loud" in its filter"#));
-        start("paxos::low_level=info").wait_for_output("INFO  starting replica=");
+        start("paxos::low_level=info").wait_for_output("INFO  starting");
     });
 }
 

@@ -67,18 +67,18 @@ impl Cluster {
         self.nodes.start(index, &mut command);
     }
 
-    /// Repeats `paxosctl` on a node until it succeeds, and its output satisfies `is_done`.
-    fn repeat(&self, index: usize, arguments: &[&str], is_done: impl Fn(&str) -> bool) {
+    /// Repeats `paxosctl` on a node until it succeeds, with an output that satisfies `is_done`.
+    fn repeat(&self, index: usize, arguments: &[&str], is_done: impl Fn(&str) -> bool) -> String {
         let outcome = retry_within(PATIENCE, || {
             let mut paxosctl = testkit::command(profile().join("paxosctl"));
             let output = paxosctl.args(arguments).arg(self.nodes.dir(index)).output().unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            if output.status.success() && is_done(&text) { Ok(()) } else { Err(text) }
+            if output.status.success() && is_done(&text) { Ok(text) } else { Err(text) }
         });
-        outcome.unwrap_or_else(|text| panic!("paxosctl {arguments:?} on node {index}: {text}"));
+        outcome.unwrap_or_else(|text| panic!("paxosctl {arguments:?} on node {index}: {text}"))
     }
 
-    /// Restarts one node at a time, and waits until the switch has ended.
+    /// Restarts one node at a time.
     async fn roll_out(&mut self, line: &str, transport: Option<&str>) {
         for index in 0..3 {
             self.repeat(index, &["health", "--can-stop"], |_| true);
@@ -88,9 +88,16 @@ impl Cluster {
             self.repeat(index, &["health"], |_| true);
             self.writers.expect_service(0..3).await;
         }
-        for index in 0..3 {
-            self.repeat(index, &["health"], |text| !text.contains("transport_mismatch"));
-        }
+    }
+
+    /// Waits until no member warns, and checks that all links have moved by then.
+    fn expect_links_on(&self, transport: &str) {
+        let status = self.repeat(0, &["status", "--cluster"], |text| {
+            !text.contains("transport_mismatch") && text.contains("all 3 members are ready")
+        });
+        let lines: Vec<_> = status.lines().filter(|line| line.starts_with("links on ")).collect();
+        assert_eq!(lines.len(), 1, "{status}");
+        assert!(lines[0].starts_with(&format!("links on {transport}: ")), "{status}");
     }
 }
 
@@ -103,8 +110,10 @@ async fn switch_from_quic_to_grpc_and_back_loses_no_write() {
     let mut cluster = Cluster::new();
     (0..3).for_each(|index| cluster.start(index, WITHOUT_CARRIER, None));
     cluster.writers.expect_service(0..3).await;
+    cluster.expect_links_on("quic");
 
     cluster.roll_out(WITH_CARRIER, None).await;
+    cluster.expect_links_on("carrier");
 
     // The TCP ports are tonic's, so only the carrier remains.
     ip(&format!("rule add {UDP_RULE}"));
@@ -119,5 +128,6 @@ async fn switch_from_quic_to_grpc_and_back_loses_no_write() {
     // The program keeps the carrier's TCP port, so the way back takes two rounds.
     cluster.roll_out(WITH_CARRIER, Some("tcp,quic")).await;
     cluster.roll_out(WITHOUT_CARRIER, Some("quic")).await;
+    cluster.expect_links_on("quic");
     cluster.writers.expect_service(0..3).await;
 }

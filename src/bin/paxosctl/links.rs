@@ -12,7 +12,9 @@ pub(crate) fn link_notes<'a>(reports: impl Iterator<Item = &'a StatusReport>) ->
     let mut by_transport = BTreeMap::<_, BTreeSet<_>>::new();
     for report in reports {
         for link in &report.links {
-            let ends = (report.replica.min(link.peer), report.replica.max(link.peer));
+            let own = report.replica.number();
+            let peer = link.peer.number();
+            let ends = (own.min(peer), own.max(peer));
             by_transport.entry(&link.transport).or_default().insert(ends);
         }
     }

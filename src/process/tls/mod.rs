@@ -11,6 +11,7 @@ mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,8 +25,7 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
-use tokio::sync::{Semaphore, watch};
-use tokio::task::yield_now;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, server};
 
@@ -33,6 +33,7 @@ use self::options::Loaded;
 pub use self::options::{Pem, TlsOptions};
 pub use self::socket::{Reader, Socket, Writer};
 pub use self::stream::TlsStream;
+use self::turns::Turns;
 use crate::process::error::ProcessError;
 use crate::process::throttle::Throttle;
 
@@ -44,8 +45,7 @@ pub struct Tls {
     options: TlsOptions,
     current: watch::Sender<Loaded>,
     faults: Mutex<Faults>,
-    /// One for each processor, so that a crowd of new clients leaves time for all other tasks.
-    turns: Semaphore,
+    turns: Turns,
 }
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl Tls {
     /// Reads the files now, and every two seconds until the result is dropped.
     pub fn load(options: TlsOptions) -> Result<Arc<Self>, ProcessError> {
         let current = watch::Sender::new(options.parse(options.read()?)?);
-        let turns = Semaphore::new(thread::available_parallelism().map_or(1, usize::from));
+        let turns = Turns::new();
         let tls = Arc::new(Self { options, current, faults: Mutex::default(), turns });
 
         let weak = Arc::downgrade(&tls);
@@ -109,17 +109,14 @@ impl Tls {
         let mut hello =
             LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
 
-        let turn = self.turns.acquire().await;
-        // The other tasks run now, and the runtime learns which clients have left.
-        yield_now().await;
+        // Meanwhile the runtime learns which clients have left.
+        let turn = self.turns.take().await;
         if hello.io.fill_buf().now_or_never().transpose()?.is_some_and(<[u8]>::is_empty) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
         // This call signs, which is the costly part.
-        let finishing = hello.into_stream(config);
-        drop(turn);
-        finishing.await
+        turn.compute(|| hello.into_stream(config)).await
     }
 
     fn check_name(&self, chain: &[CertificateDer<'_>]) -> io::Result<()> {

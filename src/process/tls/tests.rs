@@ -43,7 +43,7 @@ async fn is_answered(tls: &Tls, mut near: DuplexStream, far: DuplexStream) -> bo
 #[tokio::test(start_paused = true)]
 async fn handshake_waits_for_a_turn_and_is_skipped_if_its_client_has_left() {
     let tls = server();
-    let all_turns = tls.turns.acquire_many(tls.turns.available_permits() as u32).await;
+    let all_turns = tls.turns.free.acquire_many(tls.turns.free.available_permits() as u32).await;
     let (near, far) = greeted().await;
     assert!(!is_answered(&tls, near, far).await);
     drop(all_turns);
@@ -57,7 +57,7 @@ async fn handshake_waits_for_a_turn_and_is_skipped_if_its_client_has_left() {
 async fn clients_that_fall_silent_hold_no_turn() {
     let tls = server();
     let mut streams = Vec::new();
-    for _ in 0..tls.turns.available_permits() {
+    for _ in 0..tls.turns.free.available_permits() {
         streams.extend([duplex(BUFFER_BYTES), greeted().await]);
     }
     let (_clients, silent): (Vec<_>, Vec<_>) = streams.into_iter().unzip();

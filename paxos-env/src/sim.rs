@@ -31,6 +31,11 @@ pub trait Process: Send + Sync {
         Duration::ZERO
     }
 
+    /// Returns how long a lookup of this `host:port` takes.
+    fn lookup_delay_of(&self, _name: &str) -> Duration {
+        self.lookup_delay()
+    }
+
     /// Identifies the machine and its current boot.
     fn boot_id(&self) -> String;
 }

@@ -6,14 +6,19 @@
 //!   becomes `0.0.0.0` where IPv6 is unavailable.
 //! - Only the replica's own host name is ever widened to all interfaces ([`reachable`]).
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::mpsc;
 
 use paxos_core::ids::ReplicaId;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::error::QuicError;
+
+/// How long the lookups of the peers may delay the choice of a listen address.
+const PEERS_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The addresses of each member.
 pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
@@ -73,8 +78,8 @@ pub(crate) fn reachable(address: &str, replica: ReplicaId, members: &Addresses) 
     }
 
     let peers = members.iter().filter(|(id, _)| **id != replica);
-    let mut peers = peers.flat_map(|(_, addresses)| addresses).peekable();
-    if peers.peek().is_some() && peers.all(|peer| resolves_to_loopback(peer)) {
+    let peers: Vec<_> = peers.flat_map(|(_, addresses)| addresses).collect();
+    if !peers.is_empty() && all_resolve_to_loopback(&peers) {
         return address.to_owned();
     }
 
@@ -84,6 +89,20 @@ pub(crate) fn reachable(address: &str, replica: ReplicaId, members: &Addresses) 
         "own host name resolves to loopback; listening on all interfaces"
     );
     all_interfaces
+}
+
+/// A name that gets no answer in time may lead to another machine.
+fn all_resolve_to_loopback(addresses: &[&String]) -> bool {
+    let (sender, answers) = mpsc::channel();
+    for address in addresses {
+        let address = String::clone(address);
+        let sender = sender.clone();
+        let look_up = move || sender.send(resolves_to_loopback(&address));
+        drop(paxos_env::thread::spawn("paxos-resolve", look_up));
+    }
+    drop(sender);
+
+    addresses.iter().all(|_| answers.recv_timeout(PEERS_PATIENCE) == Ok(true))
 }
 
 fn resolves_to_loopback(address: &str) -> bool {

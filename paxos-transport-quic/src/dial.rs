@@ -28,7 +28,7 @@ use crate::wire::Code;
 /// How often failures to reach a peer are logged above debug level.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The head start of one address on the next (RFC 8305's Connection Attempt Delay).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The delay between connection attempts.
 #[derive(Debug)]

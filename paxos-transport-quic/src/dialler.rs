@@ -10,6 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use paxos_core::pacing::Backoff;
 use paxos_core::port::ClientLink;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -65,6 +66,7 @@ type Idle = BTreeMap<String, (Instant, Box<dyn ClientLink>)>;
 
 #[derive(Default)]
 pub(crate) struct Dialler {
+    /// Each address in lower case.
     addresses: Mutex<BTreeMap<String, Arc<watch::Sender<Address>>>>,
     idle: Arc<Mutex<Idle>>,
 }
@@ -74,7 +76,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn pause_after(failures: u32) -> Duration {
-    let pause = PAUSE_MIN.saturating_mul(1 << failures.min(8)).min(PAUSE_MAX);
+    let pause = Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(failures);
     let jitter = u32::from(paxos_env::random::next_u64() as u8);
     pause.saturating_sub(pause / 4 * jitter / 256)
 }
@@ -82,8 +84,9 @@ fn pause_after(failures: u32) -> Duration {
 impl Dialler {
     fn entry(&self, address: &str) -> Arc<watch::Sender<Address>> {
         let now = Instant::now();
+        let address = address.to_ascii_lowercase();
         let mut addresses = lock(&self.addresses);
-        if !addresses.contains_key(address) {
+        if !addresses.contains_key(&address) {
             addresses.retain(|_, known| known.borrow().free_at + MEMORY > now);
         }
 
@@ -96,7 +99,11 @@ impl Dialler {
                 failure: None,
             })
         };
-        Arc::clone(addresses.entry(address.to_owned()).or_insert_with(|| Arc::new(new())))
+        Arc::clone(addresses.entry(address).or_insert_with(|| Arc::new(new())))
+    }
+
+    fn known(&self, address: &str) -> Option<Arc<watch::Sender<Address>>> {
+        lock(&self.addresses).get(&address.to_ascii_lowercase()).cloned()
     }
 
     /// Runs `dial` when it is this caller's turn. Cancel safe.
@@ -124,7 +131,7 @@ impl Dialler {
 
     /// Ends the wait of all callers, because a process at `address` has made contact.
     pub(crate) fn note_contact(&self, address: &str) {
-        let Some(entry) = lock(&self.addresses).get(address).cloned() else { return };
+        let Some(entry) = self.known(address) else { return };
         entry.send_if_modified(|known| {
             let was_silent = core::mem::take(&mut known.failures) > 0;
             if was_silent {
@@ -137,8 +144,7 @@ impl Dialler {
 
     /// Returns the limits for a QUIC connection to `address`.
     pub(crate) fn limits_for(&self, address: &str, limits: &Limits) -> Limits {
-        let addresses = lock(&self.addresses);
-        let is_silent = addresses.get(address).is_some_and(|known| known.borrow().failures > 0);
+        let is_silent = self.known(address).is_some_and(|known| known.borrow().failures > 0);
         let initial_rtt =
             limits.initial_rtt.max(if is_silent { SILENT_RTT } else { Duration::ZERO });
         Limits { initial_rtt, ..limits.clone() }

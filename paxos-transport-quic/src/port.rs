@@ -156,7 +156,7 @@ impl Port {
     }
 
     /// The carrier of a simulated process stands for TCP, so it is given IP addresses too.
-    fn streams_use_ip(&self) -> bool {
+    pub(crate) fn streams_use_ip(&self) -> bool {
         self.custom.is_none() || paxos_env::is_simulated()
     }
 
@@ -294,6 +294,12 @@ impl Port {
 
     async fn remotes(&self, address: &str) -> Result<Vec<SocketAddr>, Close> {
         if !self.resolves_names() {
+            return Ok(Vec::new());
+        }
+        // A custom carrier needs no lookup, and DNS may never answer for its names.
+        if !self.streams_use_ip()
+            && timeout(dial::ATTEMPT_DELAY, self.resolver.first_lookup(address)).await.is_err()
+        {
             return Ok(Vec::new());
         }
         match self.resolver.lookup(address).await {

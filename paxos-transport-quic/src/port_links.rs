@@ -139,7 +139,8 @@ async fn open(
         tcp::secure(socket, target.mark(config)).await
     };
     let opened = timeout(shared.limits.handshake_timeout, opening).await;
-    let (socket, _) =
-        opened.map_err(|_| target.timed_out())?.map_err(|error| Close::of_socket(&error))?;
+    let (socket, _) = opened
+        .map_err(|_| target.timed_out(shared.limits.handshake_timeout))?
+        .map_err(|error| Close::of_socket(&error))?;
     Ok((socket, target.remote()))
 }

@@ -7,13 +7,16 @@
 //!
 //! - A name has at most one lookup under way.
 //! - Only the first lookup of a name delays its callers by more than [`SLOW`].
-//! - A failure does not replace a name's last good answer.
+//! - Silence or a server's failure does not replace a name's last good answer.
+//! - A denial replaces it, but not while a member with that address is linked: DNS may deny a name by
+//!   mistake, and the link needs further connections.
 
+use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use paxos_env::time;
@@ -29,9 +32,15 @@ const REPORTED_FOR: Duration = Duration::from_secs(30);
 /// Beyond this many names, those are forgotten that have not been looked up for [`REPORTED_FOR`].
 const NAMES_MAX: usize = 4096;
 
+type Failure = (io::ErrorKind, String);
+/// Returns the addresses of the members that have a link.
+type Linked = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+
 #[derive(Debug, Default)]
 struct Name {
-    answer: Option<Result<Vec<SocketAddr>, (io::ErrorKind, String)>>,
+    answer: Option<Result<Vec<SocketAddr>, Failure>>,
+    /// A denial that is newer than a good `answer`.
+    denial: Option<Failure>,
     /// The start of the lookup that is under way.
     began: Option<Instant>,
     /// The end of the last lookup, and the time that it took.
@@ -42,8 +51,30 @@ impl Name {
     fn finish(&mut self, found: io::Result<Vec<SocketAddr>>) {
         let took = self.began.take().map(time::since).unwrap_or_default();
         self.last = Some((time::now(), took));
-        if found.is_ok() || !matches!(self.answer, Some(Ok(_))) {
-            self.answer = Some(found.map_err(|error| (error.kind(), error.to_string())));
+
+        match found.map_err(|error| (error.kind(), error.to_string())) {
+            Err(failure) if matches!(self.answer, Some(Ok(_))) => {
+                if failure.0 == io::ErrorKind::NotFound {
+                    self.denial = Some(failure);
+                }
+            }
+            found => {
+                self.answer = Some(found);
+                self.denial = None;
+            }
+        }
+    }
+
+    /// Drops a good answer that has been denied, unless one of the `linked` addresses is `name` or
+    /// one of its records.
+    fn apply_denial(&mut self, name: &str, linked: &[String]) {
+        let Some(Ok(records)) = &self.answer else { return };
+        let is_same = |address: &String| {
+            address.eq_ignore_ascii_case(name)
+                || address.parse().is_ok_and(|address| records.contains(&address))
+        };
+        if let Some(denial) = self.denial.take_if(|_| !linked.iter().any(is_same)) {
+            self.answer = Some(Err(denial));
         }
     }
 
@@ -60,12 +91,22 @@ impl Name {
     }
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Resolver(Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>);
+#[derive(Default)]
+pub(crate) struct Resolver {
+    /// Each name in lower case.
+    names: Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>,
+    pub(crate) linked: OnceLock<Linked>,
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resolver").field("names", &self.names).finish_non_exhaustive()
+    }
+}
 
 impl Resolver {
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<watch::Sender<Name>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resolves `host:port`. Cancel safe: the lookup finishes in the background.
@@ -75,25 +116,32 @@ impl Resolver {
         }
 
         let entry = self.entry(name);
-        let is_new = entry.send_if_modified(|known| {
-            let is_due = known.began.is_none() && !known.is_fresh();
-            if is_due {
-                known.began = Some(time::now());
-            }
-            is_due
-        });
-        if is_new {
-            begin(name.to_owned(), Arc::clone(&entry));
-        }
+        begin_if(name, &entry, |known| !known.is_fresh());
 
         let mut changes = entry.subscribe();
         let patience = SLOW.saturating_sub(entry.borrow().delay());
         drop(timeout(patience, changes.wait_for(|known| known.began.is_none())).await);
+        drop(changes.wait_for(|known| known.answer.is_some()).await);
 
-        let known = changes.wait_for(|known| known.answer.is_some()).await;
-        let answer = known.ok().and_then(|known| known.answer.clone());
-        let answer = answer.expect("this call holds the sender");
+        if entry.borrow().denial.is_some() {
+            let linked = self.linked.get().map(|linked| linked()).unwrap_or_default();
+            entry.send_modify(|known| known.apply_denial(name, &linked));
+        }
+        let answer = entry.borrow().answer.clone().expect("an answer is never removed");
         answer.map_err(|(kind, text)| io::Error::new(kind, text))
+    }
+
+    /// Waits until the first lookup of `name` has ended, and begins it if necessary. Cancel safe.
+    pub(crate) async fn first_lookup(&self, name: &str) {
+        if name.parse::<SocketAddr>().is_ok() {
+            return;
+        }
+
+        let entry = self.entry(name);
+        begin_if(name, &entry, |known| known.answer.is_none());
+        if entry.borrow().answer.is_none() {
+            drop(entry.subscribe().wait_for(|known| known.answer.is_some()).await);
+        }
     }
 
     /// Returns the next answer for `name` that has none of the `former` addresses, if there are any.
@@ -114,7 +162,7 @@ impl Resolver {
         if names.len() >= NAMES_MAX {
             names.retain(|_, known| !known.borrow().delay().is_zero());
         }
-        Arc::clone(names.entry(name.to_owned()).or_default())
+        Arc::clone(names.entry(name.to_ascii_lowercase()).or_default())
     }
 
     /// Returns the name whose lookups have lately taken longest, and that time, if it is slow.
@@ -126,14 +174,29 @@ impl Resolver {
     }
 }
 
+/// Begins a lookup if one is due, and none is under way.
+fn begin_if(name: &str, entry: &Arc<watch::Sender<Name>>, is_due: impl Fn(&Name) -> bool) {
+    let is_new = entry.send_if_modified(|known| {
+        let is_new = known.began.is_none() && is_due(known);
+        if is_new {
+            known.began = Some(time::now());
+        }
+        is_new
+    });
+    if is_new {
+        begin(name.to_owned(), Arc::clone(entry));
+    }
+}
+
 fn begin(name: String, entry: Arc<watch::Sender<Name>>) {
+    let delay = paxos_env::names::simulated_delay_of(&name);
     let waiting = Arc::clone(&entry);
     let look_up = move || {
         let found = paxos_env::names::resolve(&name);
         entry.send_modify(|known| known.finish(found));
     };
 
-    if let Some(delay) = paxos_env::names::simulated_delay() {
+    if let Some(delay) = delay {
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             look_up();

@@ -160,6 +160,20 @@ impl Shared {
         }
     }
 
+    /// Lets the resolver keep the addresses of linked members when DNS denies their names.
+    pub(crate) fn show_links_to_resolver(self: &Arc<Self>) {
+        let shared = Arc::downgrade(self);
+        let linked = move || shared.upgrade().map_or(Vec::new(), |own| own.linked_addresses());
+        let resolver = self.port.as_ref().map_or(&self.resolver, |port| &port.resolver);
+        resolver.linked.get_or_init(|| Box::new(linked));
+    }
+
+    fn linked_addresses(&self) -> Vec<String> {
+        let peers = self.peers.read().expect("no holder of this lock panics");
+        let linked = peers.iter().filter(|(_, entry)| *entry.peer.watch().borrow());
+        linked.flat_map(|(id, _)| self.roster.dial_addresses(*id)).collect()
+    }
+
     /// Returns this replica's Hello. Panics before the transport is started.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
@@ -210,9 +224,8 @@ impl Shared {
     /// would reach this replica.
     pub(crate) fn is_predecessor(&self, id: ReplicaId) -> bool {
         let roster = self.roster.current();
-        self.inherits_addresses()
-            && id < self.replica
-            && roster.addresses(id) == roster.addresses(self.replica)
+        let addresses = |id| roster.addresses(id).iter().map(|at| at.to_ascii_lowercase());
+        self.inherits_addresses() && id < self.replica && addresses(id).eq(addresses(self.replica))
     }
 
     pub(crate) fn path_of(&self, connection: &Connection) -> LinkPath {

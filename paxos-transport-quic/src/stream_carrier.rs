@@ -25,8 +25,8 @@ impl<T: AsyncRead + AsyncWrite + Any + Send + Sync + Unpin> Duplex for T {}
 
 /// Opens and accepts reliable, ordered byte streams, such as Unix sockets or those of a tunnel.
 ///
-/// The library adds TLS, framing, time limits and reconnection. It passes addresses as they were
-/// configured, `NAME:NUMBER` apart from case, and unresolved. They may come from other
+/// The library adds TLS, framing, time limits and reconnection. It passes addresses exactly as they
+/// were configured: `NAME:NUMBER`, unresolved. They may come from other
 /// nodes, so check one before using it as a path. See `examples/unix_sockets.rs`.
 pub trait StreamCarrier: Send + Sync + 'static {
     /// A connection. Dropping it closes it, and reading must end once the other side is gone.
@@ -59,12 +59,30 @@ pub trait StreamCarrier: Send + Sync + 'static {
 }
 
 /// A [`StreamCarrier`] of any type. Cheap to clone.
-pub struct CustomCarrier(AssertUnwindSafe<Arc<dyn ErasedCarrier>>);
+pub struct CustomCarrier {
+    carrier: AssertUnwindSafe<Arc<dyn ErasedCarrier>>,
+    written: Arc<[String]>,
+}
 
 impl CustomCarrier {
     /// Wraps `carrier`.
     pub fn new(carrier: impl StreamCarrier) -> Self {
-        Self(AssertUnwindSafe(Arc::new(carrier)))
+        Self { carrier: AssertUnwindSafe(Arc::new(carrier)), written: Arc::default() }
+    }
+
+    /// Gives the carrier these addresses as they are `written`, even if a caller has them in another
+    /// case. A stored membership may have them in lower case.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_spelling(self, written: &[String]) -> Self {
+        Self { written: written.into(), ..self }
+    }
+
+    fn spell<'a>(&'a self, address: &'a str) -> &'a str {
+        let mut written = self.written.iter();
+        written
+            .find(|written| written.eq_ignore_ascii_case(address))
+            .map_or(address, String::as_str)
     }
 
     /// Listens at `address`. The future passes each socket to `deliver`, and never ends.
@@ -73,21 +91,24 @@ impl CustomCarrier {
         address: &str,
         deliver: Deliver,
     ) -> io::Result<BoxFuture<'static, ()>> {
-        Arc::clone(&self.0).serve(address, deliver)
+        Arc::clone(&self.carrier).serve(address, deliver)
     }
 
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Socket> {
-        self.0.open(address).await
+        self.carrier.open(self.spell(address)).await
     }
 
     pub(crate) fn allows_tcp_fallback(&self, address: &str) -> bool {
-        self.0.may_fall_back(address)
+        self.carrier.may_fall_back(self.spell(address))
     }
 }
 
 impl Clone for CustomCarrier {
     fn clone(&self) -> Self {
-        Self(AssertUnwindSafe(Arc::clone(&self.0)))
+        Self {
+            carrier: AssertUnwindSafe(Arc::clone(&self.carrier)),
+            written: Arc::clone(&self.written),
+        }
     }
 }
 

@@ -11,10 +11,18 @@ use super::ControlEndpoint;
 
 impl ControlEndpoint {
     /// Like [`ControlEndpoint::resolve`], but shares its lookups with the dials of this endpoint.
-    /// Returns a name's last good answer if a lookup fails, or takes over a second.
+    /// Returns a name's last good answer if the name servers fail, or take over a second.
     #[doc(hidden)]
     pub async fn look_up(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         self.port().resolver.lookup(address).await
+    }
+
+    /// Waits until no lookup can delay a dial of `address` by more than a second. Cancel safe.
+    #[doc(hidden)]
+    pub async fn first_lookup(&self, address: &str) {
+        if self.port().streams_use_ip() {
+            self.port().resolver.first_lookup(address).await;
+        }
     }
 
     /// Returns the name whose lookups have lately taken longest, and that time, if it is over a second.

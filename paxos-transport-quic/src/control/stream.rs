@@ -44,7 +44,8 @@ pub(super) async fn dial(shared: &Shared, config: ClientConfig, target: Target<'
         let connection = ConnectionHandle::of_stream(&stream, certificates, port);
         Ok((connection, Box::new(stream) as _))
     };
-    timeout(limits.handshake_timeout, dialling).await.map_err(|_| target.timed_out())?
+    let limit = limits.handshake_timeout;
+    timeout(limit, dialling).await.map_err(|_| target.timed_out(limit))?
 }
 
 /// Returns the handler that accepts control connections, and asks replicas to dial again later.

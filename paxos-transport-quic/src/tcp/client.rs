@@ -96,7 +96,7 @@ pub(crate) async fn dial(
         Ok((socket, certificates, welcome))
     };
 
-    let late = |_| Target::Tcp(remote).timed_out();
+    let late = |_| Target::Tcp(remote).timed_out(limits.handshake_timeout);
     let dialled = timeout(limits.handshake_timeout, dialling).await.map_err(late)?;
     let (socket, certificates, welcome) = dialled.map_err(|error: io::Error| refused(&error))?;
     if welcome != WELCOME {

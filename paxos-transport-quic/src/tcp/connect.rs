@@ -189,7 +189,8 @@ pub(crate) async fn dial(
     for lane in lanes {
         let opening = Opening { lane: *lane, sought: replica, token };
         let opened = timeout(limits.handshake_timeout, open(target, opening, tls.as_ref(), limits));
-        let (socket, proven) = opened.await.map_err(|_| target.timed_out())??;
+        let (socket, proven) =
+            opened.await.map_err(|_| target.timed_out(limits.handshake_timeout))??;
         sockets.push(socket);
         key = proven;
     }

@@ -1,5 +1,6 @@
 //! The ways to get a socket to another process.
 
+use core::time::Duration;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -57,13 +58,17 @@ impl Target<'_> {
         config
     }
 
-    /// Returns the failure of an attempt that took too long.
-    pub(crate) fn timed_out(self) -> Close {
-        Close::lost(match self {
+    /// Returns the failure of an attempt that took longer than `limit`.
+    pub(crate) fn timed_out(self, limit: Duration) -> Close {
+        match self {
             Self::Tcp(_) | Self::Fallback(_) | Self::Simulated(..) => {
-                "no answer: is it running, and is TCP open between here and there?"
+                Close::lost("no answer: is it running, and is TCP open between here and there?")
             }
-            Self::Custom(..) | Self::Reverse(..) => "no answer: is it running?",
-        })
+            Self::Custom(..) => Close::lost(format!(
+                "the carrier did not connect within {limit:?}: if that node is running, the carrier \
+                 is too slow, so raise `network.handshake_timeout`"
+            )),
+            Self::Reverse(..) => Close::lost("no answer: is it running?"),
+        }
     }
 }

@@ -24,7 +24,8 @@ pub(crate) fn describe(id: ReplicaId, members: &[MemberReport]) -> String {
         return format!("{id} was removed: it stops automatically");
     };
 
-    match members.iter().find(|other| other.id != id && other.addresses.contains(address)) {
+    let is_same = |other: &String| other.eq_ignore_ascii_case(address);
+    match members.iter().find(|other| other.id != id && other.addresses.iter().any(is_same)) {
         Some(other) => format!(
             "{id} was removed, but keep the directory at {address}: {} has that address too",
             other.id

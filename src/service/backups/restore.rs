@@ -18,7 +18,6 @@ use crate::operations::backup_store::{ArchiveError, BackupOptions, Destination, 
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, PENDING, Record, create_durably};
 use crate::service::error::ServiceError;
-use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::orders::{Lineage, Order};
 use crate::service::protocol::profile::{Names, Source};
 use crate::settings::{Adapters, Settings, SettingsError};
@@ -144,7 +143,7 @@ impl RestoreOrder {
         let is_first = directory.record_restore_order()?;
 
         let replica = ReplicaId::new(1);
-        let member = Member { id: replica, addresses: vec![canonical(address)], keys: vec![key] };
+        let member = Member { id: replica, addresses: vec![address.to_owned()], keys: vec![key] };
         let membership =
             Membership::majority(vec![member]).map_err(|error| directory.failed(&error))?;
         // The key is random and belongs to this directory, so no other cluster has this id.

@@ -21,6 +21,20 @@ use crate::service::protocol::message::{Request, Response, decode};
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// How long an idle connection may take to answer. Its other side may have crashed.
 const REUSE_PATIENCE: Duration = Duration::from_millis(500);
+/// How long a request that will be repeated waits for the first lookup of a name. The resolver may
+/// take 40 s to give up, and a round of probes lasts as long as its slowest one. It is longer than
+/// the second after which a name's previous answer is used.
+pub(super) const LOOKUP_PATIENCE: Duration = Duration::from_millis(1250);
+
+/// Fails if the name of `address` gets no first answer soon. The lookup goes on.
+pub(crate) async fn wait_for_lookup(
+    endpoint: &ControlEndpoint,
+    address: &str,
+) -> Result<(), OperationError> {
+    let silent =
+        |_| OperationError::Unavailable("the name servers have not answered yet".to_owned());
+    timeout(LOOKUP_PATIENCE, endpoint.first_lookup(address)).await.map_err(silent)
+}
 
 /// Asks the node at `address` for its description, within a bounded time. `introduction` is the
 /// address and the description of the member that asks.
@@ -47,6 +61,7 @@ pub(crate) async fn describe_over(
     address: &str,
     paths: &[LinkPath],
 ) -> Probe {
+    wait_for_lookup(endpoint, address).await.map_err(|error| error.to_string())?;
     let link = endpoint.connect_over(address, paths).await.map_err(|error| error.to_string())?;
     let request = Request::Describe { member: None, caller: None };
     match ask(link, &request, endpoint.limits().handshake_timeout * 2).await {
@@ -55,8 +70,8 @@ pub(crate) async fn describe_over(
     }
 }
 
-/// Like [`call`] for a request that may be repeated, which first tries an idle connection. Also
-/// returns the time of the dial.
+/// Like [`call`] for a request that may be repeated, which first tries an idle connection, and
+/// waits only briefly for a lookup. Also returns the time of the dial.
 pub(crate) async fn call_again(
     endpoint: &ControlEndpoint,
     address: &str,
@@ -70,6 +85,7 @@ pub(crate) async fn call_again(
         }
     }
 
+    wait_for_lookup(endpoint, address).await?;
     let (response, link) = call(endpoint, address, request, limit).await?;
     Ok((response, link, Instant::now()))
 }

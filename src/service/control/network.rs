@@ -14,6 +14,7 @@ use crate::service::control::bridge::Bridge;
 use crate::service::control::links::{AdapterPeers, PeerLinks};
 use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
+use crate::service::protocol::addresses::Spelling;
 use crate::settings::Settings;
 
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,7 +30,9 @@ pub(crate) static SIMULATED_CARRIER: std::sync::OnceLock<paxos_transport_quic::C
 pub(crate) fn options(settings: &Settings) -> ControlOptions {
     let mut options = ControlOptions::new(settings.network.clone());
     options.carriers.clone_from(&settings.transport);
-    options.custom.clone_from(&settings.adapters.carrier);
+    let spelling = Spelling::of(settings);
+    let carrier = settings.adapters.carrier.clone();
+    options.custom = carrier.map(|carrier| carrier.with_spelling(spelling.written()));
 
     #[cfg(feature = "sim")]
     if options.custom.is_none() && paxos_env::is_simulated() {

@@ -4,26 +4,39 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use paxos_core::membership::Membership;
 use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::ControlEndpoint;
+use tokio::time::timeout;
 
 use crate::service::control::exchange;
 use crate::service::protocol::addresses::has_address;
 
-/// Returns the records of `name`, or none if it cannot be resolved.
+/// Returns the records of `name`, or none if it cannot be resolved soon.
 pub(crate) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
     if !endpoint.resolves_names() {
         return Vec::new();
     }
 
-    endpoint.look_up(name).await.map(one_per_node).unwrap_or_default()
+    let found = timeout(exchange::LOOKUP_PATIENCE, endpoint.look_up(name)).await;
+    found.ok().and_then(Result::ok).map(one_per_node).unwrap_or_default()
 }
 
-/// Waits until each name has an answer, so that a timer which starts then measures no lookup.
-pub(crate) async fn look_up_all(endpoint: &ControlEndpoint, names: impl Iterator<Item = &String>) {
-    let lookups: Vec<_> = names.map(|name| records(endpoint, name)).collect();
-    join_all(lookups).await;
+/// Begins the first lookup of each name, and returns how many have ended. If that number grows during
+/// a round of probes, the round may have taken a shared name for a single node.
+pub(crate) fn count_looked_up(endpoint: &ControlEndpoint, names: &[String]) -> usize {
+    names.iter().filter_map(|name| endpoint.first_lookup(name).now_or_never()).count()
+}
+
+/// Begins the first lookup of each name, and waits until `needed` of them have ended.
+pub(crate) async fn look_up(endpoint: &ControlEndpoint, names: &[String], needed: usize) {
+    if count_looked_up(endpoint, names) < needed {
+        let lookups: FuturesUnordered<_> =
+            names.iter().map(|name| endpoint.first_lookup(name)).collect();
+        lookups.take(needed).count().await;
+    }
 }
 
 /// Drops the records that usually repeat a node: loopback beside others, and IPv6 beside IPv4.

@@ -291,8 +291,9 @@ impl Runner {
                 "the directory is empty"
             );
 
-            let planner =
-                Planner::new(&state.describe(), listen, self.settings.advertise.as_deref());
+            let advertise = self.settings.advertise.as_deref();
+            let spelling = state.discovery.spelling.clone();
+            let planner = Planner::new(&state.describe(), listen, advertise, spelling);
             let format = tokio::select! {
                 format = bootstrap::find_cluster(&state, planner, self.settings.observer) => format?,
                 () = state.closing() => return Ok(false),

@@ -152,6 +152,7 @@ async fn report_idle_stop(
     groups.host.stopped().await;
 
     let links = groups.hosts.links_so_far.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    dialer.first_lookup(&winner).await;
     let recovered = exchange::describe(dialer, &winner, None).await.ok()?;
     let recovered_at = millis_of_floor(recovered.lineage()?.round_floor);
     // Only the log's clock shows what an earlier process may have taken.

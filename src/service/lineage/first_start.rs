@@ -12,8 +12,8 @@ use paxos_core::ids::ClusterId;
 use paxos_core::membership::KeyPin;
 
 use crate::service::lineage::verdict::{has_enough_nodes, is_outdated_contact};
-use crate::service::protocol::addresses::{canonical, has_address};
-use crate::service::protocol::description::{Description, Round, View, answers};
+use crate::service::protocol::addresses::{find, has_address};
+use crate::service::protocol::description::{Description, Round, answers};
 use crate::service::protocol::orders::{Lineage, Order, Sighting};
 use crate::service::protocol::profile::Source;
 
@@ -98,10 +98,6 @@ fn is_recovered_from(own: &Description, cluster: ClusterId) -> bool {
     own.source() == Source::Survivor && own.order_for(cluster).is_some()
 }
 
-fn old_voters(lineage: &Lineage) -> BTreeSet<String> {
-    lineage.old_voters.iter().map(|address| canonical(address)).collect()
-}
-
 /// One round of probes by a node that has not started.
 pub(crate) struct Inquiry {
     pub(crate) own: Description,
@@ -125,6 +121,18 @@ impl Inquiry {
             .find(|(_, node)| node.key == sighting.key && node.cluster() == Some(sighting.cluster))
     }
 
+    /// Returns the addresses of the old voters, spelled as this node lists them.
+    fn old_voters(&self, lineage: &Lineage) -> BTreeSet<String> {
+        let spell = |address: &String| find(&self.listed, address).unwrap_or(address).clone();
+        lineage.old_voters.iter().map(spell).collect()
+    }
+
+    fn has_address_in(&self, addresses: &BTreeSet<String>) -> bool {
+        self.own
+            .view()
+            .is_some_and(|view| addresses.iter().any(|address| view.has_address(address)))
+    }
+
     fn is_restored(&self) -> bool {
         matches!(self.own.source(), Source::Backup { .. })
     }
@@ -132,9 +140,9 @@ impl Inquiry {
     /// Returns the old voters, unless this node neither has nor lists the address of one. A drill
     /// must not call production.
     pub(crate) fn voters_to_ask(&self) -> BTreeSet<String> {
-        let old = self.own.lineage().map(old_voters).unwrap_or_default();
-        let mut known = self.own.view().into_iter().flat_map(View::addresses).chain(&self.listed);
-        if known.any(|address| old.contains(address)) { old } else { BTreeSet::new() }
+        let old = self.own.lineage().map(|lineage| self.old_voters(lineage)).unwrap_or_default();
+        let is_listed = self.listed.iter().any(|address| old.contains(address));
+        if is_listed || self.has_address_in(&old) { old } else { BTreeSet::new() }
     }
 
     /// Records the data that the round has shown, and forgets what it has shown to be gone.
@@ -221,7 +229,7 @@ impl Inquiry {
     }
 
     fn count_starters(&self, lineage: &Lineage) -> usize {
-        let old = old_voters(lineage);
+        let old = self.old_voters(lineage);
         self.count_agreeing(|address| self.listed.contains(address) || old.contains(address))
     }
 
@@ -240,9 +248,8 @@ impl Inquiry {
             return Err(Wait::Majority { agreeing, listed, replaced });
         }
 
-        let old = old_voters(lineage);
-        let own_addresses: Vec<_> = self.own.view().into_iter().flat_map(View::addresses).collect();
-        let is_in_place = own_addresses.iter().any(|address| old.contains(*address))
+        let old = self.old_voters(lineage);
+        let is_in_place = self.has_address_in(&old)
             || peers().any(|(address, node)| old.contains(address) && self.agrees(node));
         let is_silent = |address: &&String| !matches!(self.round.get(*address), Some(Ok(_)));
         let silent: Vec<_> = old.iter().filter(is_silent).cloned().collect();

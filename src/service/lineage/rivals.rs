@@ -18,7 +18,6 @@ use crate::service::lineage::conflict::Conflict;
 use crate::service::lineage::contest::{order_after_meeting, with_earlier_meetings};
 use crate::service::lineage::verdict::{Verdict, judge};
 use crate::service::lineage::{Disputes, tokens};
-use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Round, Standing, answers};
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::Rival;
@@ -41,10 +40,10 @@ pub(crate) async fn ask_before_serving(disputes: &Disputes, membership: Membersh
     let own_id = state.format.get().map(|format| format.replica);
     let others = membership.voters().iter().filter(|voter| Some(voter.id) != own_id);
     let mut addresses: BTreeSet<_> =
-        others.flat_map(|voter| &voter.addresses).map(|address| canonical(address)).collect();
+        others.flat_map(|voter| &voter.addresses).map(|address| state.spell(address)).collect();
     disputes.note_membership(&membership);
 
-    peers::look_up_all(&state.endpoint, addresses.iter().chain(&discovery.peers)).await;
+    state.look_up_majority(&membership).await;
     let resolved = peers::resolve_for_member(&state.endpoint, &discovery.peers, &membership).await;
     addresses.extend(resolved.iter().filter(|peer| !state.is_bound_to(peer)).cloned());
     discovery.known().resolved_peers = resolved;

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::service::control::{exchange, peers};
 use crate::service::lineage::Disputes;
 use crate::service::lineage::first_start::{FirstStart, Inquiry};
-use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::Round;
 use crate::service::protocol::profile::Origin;
 use crate::service::protocol::waiting::Waiting;
@@ -35,7 +34,7 @@ pub(crate) async fn find_original(
     let recorded = recorded.or(view.own_address());
     let addresses: BTreeSet<_> =
         view.addresses().chain(recorded).chain(&state.discovery.peers).collect();
-    peers::look_up_all(&state.endpoint, addresses.iter().copied()).await;
+    state.look_up_majority(&view.membership).await;
     let limit = state.endpoint.limits().handshake_timeout / 2;
     let probe = async |address: &String| {
         let node = timeout(limit, exchange::describe(&state.endpoint, address, None)).await;
@@ -79,7 +78,10 @@ pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
     let mut earlier = BTreeSet::new();
     loop {
         let expected_peers = discovery.expected_peers;
+        let names: Vec<_> = discovery.peers.iter().chain(&addresses).cloned().collect();
+        state.look_up_at_start(&names, names.len()).await;
         let listed = peers::resolve(&state.endpoint, &discovery.peers, expected_peers).await;
+        let looked_up = peers::count_looked_up(&state.endpoint, &discovery.peers);
         addresses.extend(listed.iter().cloned());
         for sighting in &discovery.lineage.borrow().seen {
             addresses.insert(sighting.address.clone());
@@ -87,11 +89,15 @@ pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
         }
 
         let round = probe_all(state, &addresses).await;
+        if looked_up < peers::count_looked_up(&state.endpoint, &discovery.peers) {
+            continue;
+        }
+
         let asked = addresses.len();
         for node in round.values().flatten().filter(|node| node.process != state.process) {
             let Some(view) = node.view() else { continue };
             disputes.note_rival(node);
-            addresses.extend(view.leader_address().map(|address| canonical(address)));
+            addresses.extend(view.leader_address().map(|address| state.spell(address)));
         }
 
         let own = state.describe();

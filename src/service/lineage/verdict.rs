@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 
-use crate::service::protocol::addresses::has_address;
+use crate::service::protocol::addresses::{are_same, find, has_address};
 use crate::service::protocol::description::{Description, Round, View, answers};
 use crate::service::protocol::orders::Order;
 use crate::service::protocol::profile::Source;
@@ -131,7 +131,7 @@ impl Meeting<'_> {
     }
 
     fn have_same_peers(&self) -> bool {
-        !self.own.peers().is_empty() && self.own.peers() == self.other.peers()
+        !self.own.peers().is_empty() && are_same(self.own.peers(), self.other.peers())
     }
 
     fn is_bound_by(&self, order: &Order) -> bool {
@@ -233,7 +233,7 @@ pub(crate) fn is_outdated_contact(member: &Description, addresses: &[String]) ->
         let peers = side.peers();
         let members = peers.iter().filter(|peer| side.view.has_address(peer));
         members.count() * 2 > peers.len()
-            && addresses.iter().any(|address| peers.contains(address))
+            && addresses.iter().any(|address| find(peers, address).is_some())
             && !addresses.iter().any(|address| side.view.has_address(address))
     })
 }

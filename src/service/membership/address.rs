@@ -16,7 +16,7 @@ use crate::service::control::{exchange, peers};
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::{Members, forward};
-use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::addresses::{Spelling, has_address};
 use crate::service::protocol::description::View;
 use crate::service::protocol::message::{self, Request};
 use crate::service::state::State;
@@ -40,7 +40,8 @@ pub(crate) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
             && !settings.peers.iter().any(|peer| has_address(own, peer));
         (can_be_dialled && is_obsolete).then(|| listen.to_string())
     };
-    let configured = settings.advertise.as_deref().map(canonical).or_else(listen);
+    let spell = |address| Spelling::of(settings).spell(address);
+    let configured = settings.advertise.as_deref().map(spell).or_else(listen);
     configured.filter(|address| !has_address(own, address))
 }
 
@@ -213,6 +214,8 @@ pub(super) async fn is_own_address(state: &State, address: &str) -> bool {
 /// Returns the listed peer that is this node, if there is exactly one.
 pub(super) async fn listed_address(state: &State) -> Option<String> {
     let discovery = &state.discovery;
+    // Without its name, this node would record its IP address.
+    state.look_up_at_start(&discovery.peers, discovery.peers.len()).await;
     let peers = peers::resolve(&state.endpoint, &discovery.peers, discovery.expected_peers).await;
     let probes: Vec<_> = peers.iter().map(|peer| is_own_address(state, peer)).collect();
 
@@ -236,7 +239,10 @@ pub(super) async fn ask_members(
     for member in view.membership.members().filter(|member| recipients.contains(&member.id)) {
         let found_at = members.found_at().get(&member.id).cloned();
         for target in found_at.iter().chain(&member.addresses) {
-            let call = exchange::call(&state.endpoint, target, &request, state.operation_timeout());
+            let call = async {
+                exchange::wait_for_lookup(&state.endpoint, target).await?;
+                exchange::call(&state.endpoint, target, &request, state.operation_timeout()).await
+            };
             outcome = call.await.map(drop);
             if outcome.is_ok() {
                 return outcome;

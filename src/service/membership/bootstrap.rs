@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::service::control::{exchange, peers};
 use crate::service::error::ServiceError;
 use crate::service::membership::plan::{Planner, Step};
+use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Round};
 use crate::service::protocol::message::{Request, Response};
 use crate::service::protocol::orders::Lineage;
@@ -32,18 +33,13 @@ pub(crate) async fn find_cluster(
 ) -> Result<Format, ServiceError> {
     let mut reporter = Reporter::default();
     loop {
-        let expected = state.discovery.expected_peers;
-        let mut resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
-        // A node that gave up its backup must not found an empty cluster with the listed peers.
-        let joins_at = state.discovery.lineage.borrow().joins_at.clone();
-        let unlisted_founder = joins_at.filter(|address| !resolved.contains(address));
-        resolved.extend(unlisted_founder.clone());
-        resolved.sort();
-        resolved.dedup();
-        state.discovery.known().resolved_peers.clone_from(&resolved);
-        planner.set_peers(resolved, expected);
-
+        let unlisted_founder = update_peers(state, &mut planner).await;
+        let looked_up = peers::count_looked_up(&state.endpoint, &state.discovery.peers);
         let round = probe_all(state, &planner).await;
+        if looked_up < peers::count_looked_up(&state.endpoint, &state.discovery.peers) {
+            continue;
+        }
+
         let reason = match planner.step(&round) {
             Step::Probe => continue,
             Step::Delay => {
@@ -93,6 +89,24 @@ pub(crate) async fn find_cluster(
         state.phase.send_replace(Phase::Waiting(reason));
         sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Resolves the peers for the next round. Returns the restored node that this one must join, if the
+/// settings do not list it.
+async fn update_peers(state: &State, planner: &mut Planner) -> Option<String> {
+    let expected = state.discovery.expected_peers;
+    let mut resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
+
+    // A node that gave up its backup must not found an empty cluster with the listed peers.
+    let joins_at = state.discovery.lineage.borrow().joins_at.as_ref().map(|at| state.spell(at));
+    let unlisted_founder = joins_at.filter(|address| !resolved.contains(address));
+    resolved.extend(unlisted_founder.clone());
+    resolved.sort_by_key(|address| canonical(address));
+    resolved.dedup();
+
+    state.discovery.known().resolved_peers.clone_from(&resolved);
+    planner.set_peers(resolved, expected);
+    unlisted_founder
 }
 
 /// Adds the remedy if the obstacle to founding is a restored node that the peers do not list.

@@ -19,7 +19,7 @@ use crate::service::directory::Directory;
 use crate::service::lineage::conflict::{self, Conflict};
 use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
 use crate::service::membership::{Members, newcomers, plan, transports};
-use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::addresses::{has_address, is_same};
 use crate::service::protocol::description::{Description, Round, Standing, View};
 use crate::service::state::State;
 
@@ -104,7 +104,7 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         }
         if is_running && (informs_again || lineage.borrow().is_worth_sharing()) {
             let others = view.addresses().filter(|address| view.own_address() != Some(address));
-            let others = others.map(|address| canonical(address));
+            let others = others.map(|address| state.spell(address));
             missing.extend(others.filter(|address| informs_again || !informed.contains(address)));
         }
 
@@ -134,7 +134,7 @@ fn has_lost_member(state: &State, view: &View, up_members: &mut Vec<ReplicaId>) 
     let were_up = core::mem::replace(up_members, state.up_members());
     let has_returned = |id| up_members.contains(&id) && !were_up.contains(&id);
     for member in view.membership.members().filter(|member| has_returned(member.id)) {
-        member.addresses.iter().for_each(|at| state.endpoint.note_contact(&canonical(at)));
+        member.addresses.iter().for_each(|at| state.endpoint.note_contact(&state.spell(at)));
     }
     were_up.iter().any(|id| !up_members.contains(id))
 }
@@ -161,10 +161,11 @@ fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
     let up = state.up_members();
     let down = view.membership.members().filter(|member| !up.contains(&member.id));
     let mut missing: BTreeSet<_> =
-        down.flat_map(|member| &member.addresses).map(|address| canonical(address)).collect();
+        down.flat_map(|member| &member.addresses).map(|address| state.spell(address)).collect();
 
     // While a member is missing, it may have exchanged addresses with this one.
-    let may_have_moved = |peer: &String| !missing.is_empty() && view.own_address() == Some(peer);
+    let is_own = |peer: &String| view.own_address().is_some_and(|own| is_same(own, peer));
+    let may_have_moved = |peer: &String| !missing.is_empty() && is_own(peer);
     let mut peers = state.discovery.known().resolved_peers.clone();
     peers.retain(|peer| !view.has_address(peer) || may_have_moved(peer));
     missing.extend(peers.into_iter().filter(|peer| !state.is_bound_to(peer)));
@@ -185,7 +186,7 @@ async fn examine(
     if let Standing::Empty { contact: Some(contact), .. } = &node.standing
         && own.view().is_some_and(|view| view.voter_count() == 1 && !view.has_address(contact))
     {
-        rivals.insert(canonical(contact), Instant::now() + RIVAL_MEMORY);
+        rivals.insert(state.spell(contact), Instant::now() + RIVAL_MEMORY);
     }
 
     let Some((view, their_view)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
@@ -214,7 +215,7 @@ async fn examine(
 
     // Without an order, the two leaders decide.
     for address in their_view.leader_address().map(String::as_str).into_iter().chain([address]) {
-        rivals.insert(canonical(address), Instant::now() + RIVAL_MEMORY);
+        rivals.insert(state.spell(address), Instant::now() + RIVAL_MEMORY);
     }
     CHECK_INTERVAL * 2
 }

@@ -34,6 +34,7 @@ use crate::service::lineage::first_start::sighting_of_caller;
 use crate::service::lineage::verdict::is_outdated_contact;
 use crate::service::membership::policy::Policy;
 use crate::service::membership::rotation::Rotation;
+use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Standing};
 use crate::service::protocol::presence::Presence;
 use crate::service::state::State;
@@ -126,7 +127,10 @@ impl Members {
             let contacts = &mut discovery.known().contacts;
             let is_outdated =
                 description.is_some_and(|member| is_outdated_contact(&member, founders));
-            if !is_outdated && !founders.contains(&address) && contacts.len() < CONTACTS_MAX {
+            if !is_outdated
+                && !founders.contains(&canonical(&address))
+                && contacts.len() < CONTACTS_MAX
+            {
                 contacts.insert(address);
             }
         } else if let Some(description) = description {

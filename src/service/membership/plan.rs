@@ -13,7 +13,7 @@ use paxos_transport_quic::listen_address;
 use ring::digest::{Context, SHA256};
 
 use crate::base::problem::Problem;
-use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::addresses::{Spelling, are_same, canonical, has_address};
 use crate::service::protocol::description::{Description, Round, Standing, View, answers};
 use crate::service::protocol::profile::Profile;
 use crate::service::protocol::waiting::Waiting;
@@ -55,6 +55,7 @@ pub(crate) struct Planner {
     expected_peers: usize,
     listen: String,
     advertise: Option<String>,
+    spelling: Spelling,
     /// The addresses of the members that the last round named.
     members: BTreeSet<String>,
     /// The cluster that the previous round would have founded.
@@ -62,7 +63,12 @@ pub(crate) struct Planner {
 }
 
 impl Planner {
-    pub(crate) fn new(own: &Description, listen: &str, advertise: Option<&str>) -> Self {
+    pub(crate) fn new(
+        own: &Description,
+        listen: &str,
+        advertise: Option<&str>,
+        spelling: Spelling,
+    ) -> Self {
         let Standing::Empty { founders, .. } = &own.standing else {
             unreachable!("only an empty node plans");
         };
@@ -74,8 +80,9 @@ impl Planner {
             profile: own.profile.clone().unwrap_or_default(),
             founders: founders.clone(),
             expected_peers: 0,
-            listen: canonical(listen),
-            advertise: advertise.map(canonical),
+            listen: spelling.spell(listen),
+            advertise: advertise.map(|address| spelling.spell(address)),
+            spelling,
             members: BTreeSet::new(),
             proposed: None,
         }
@@ -154,9 +161,12 @@ impl Planner {
             "this node is not among the listed peers, so it joins once they have founded a cluster",
         )?;
         let id = |index: usize| ReplicaId::new(index as u16 + 1);
+        // All founders must store the same membership, even if they write a name in different ways.
+        let is_spelled_alike =
+            self.founders.iter().all(|address| self.spells_alike(round, address));
         let member = |(index, (address, key)): (usize, &(&String, KeyPin))| Member {
             id: id(index),
-            addresses: vec![(*address).clone()],
+            addresses: vec![if is_spelled_alike { (*address).clone() } else { canonical(address) }],
             keys: vec![*key],
         };
         let membership = Membership::majority(founders.iter().enumerate().map(member).collect());
@@ -164,6 +174,12 @@ impl Planner {
         let cluster = cluster_of(&founders);
         let group = GroupId::default();
         Ok(Format { cluster, group, replica: id(index), membership })
+    }
+
+    /// Returns whether the node at `address` writes the list of peers exactly as this one does.
+    fn spells_alike(&self, round: &Round, address: &str) -> bool {
+        let profile = round.get(address).and_then(|node| node.as_ref().ok()?.profile.as_ref());
+        profile.is_some_and(|profile| profile.peers == self.profile.peers)
     }
 
     /// Returns a founder's key if it agrees to found, or else the obstacle.
@@ -180,7 +196,7 @@ impl Planner {
 
         if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
             Err(format!("it is the same node as {other}, or a copy of its directory"))
-        } else if *founders != self.founders {
+        } else if !are_same(founders, &self.founders) {
             Err(format!("its list of peers differs: {}", founders.join(",").escape_debug()))
         } else if node.codec != self.codec {
             Err(format!("its codec differs: {:?}", node.codec))
@@ -245,7 +261,7 @@ impl Planner {
         // A name that several nodes share would lead to any of them.
         let is_shared =
             |name: &String| self.profile.peers.contains(name) && !self.founders.contains(name);
-        let addresses = newest.addresses().map(|address| canonical(address));
+        let addresses = newest.addresses().map(|address| self.spelling.spell(address));
         self.members = addresses.filter(|address| !is_shared(address)).collect();
         if !self.members.iter().all(|address| round.contains_key(address)) {
             return Step::Probe;
@@ -299,7 +315,7 @@ impl Planner {
         };
 
         let mut profiles = members.iter().filter_map(|(_, node)| node.profile.as_ref());
-        let has_same_peers = profiles.any(|profile| profile.peers == self.profile.peers);
+        let has_same_peers = profiles.any(|profile| are_same(&profile.peers, &self.profile.peers));
         let lists_only_members = match others[..] {
             [] => self.founders.iter().all(|own| view.has_address(own)),
             _ => others.iter().all(|peer| view.has_address(peer) || view_at(peer).is_some()),
@@ -378,6 +394,7 @@ impl Planner {
 fn cluster_of(founders: &[(&String, KeyPin)]) -> ClusterId {
     let mut hash = Context::new(&SHA256);
     for (address, key) in founders {
+        let address = canonical(address);
         hash.update(key);
         hash.update(&(address.len() as u64).to_le_bytes());
         hash.update(address.as_bytes());
@@ -391,10 +408,8 @@ fn cluster_of(founders: &[(&String, KeyPin)]) -> ClusterId {
 /// Returns the voters whose address now leads to an empty node with another key.
 fn wiped<'a>(view: &'a View, round: &Round) -> Vec<&'a Member> {
     let is_wiped = |voter: &&Member| {
-        let mut nodes = voter.addresses.iter().filter_map(|address| round.get(&canonical(address)));
-        nodes.any(|node| {
-            node.as_ref().is_ok_and(|node| node.view().is_none() && !voter.keys.contains(&node.key))
-        })
+        let mut nodes = answers(round).filter(|(address, _)| has_address(voter, address));
+        nodes.any(|(_, node)| node.view().is_none() && !voter.keys.contains(&node.key))
     };
     view.membership.voters().iter().filter(is_wiped).collect()
 }

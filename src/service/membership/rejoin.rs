@@ -24,6 +24,7 @@ use crate::service::directory::opened::{GroupSupport, Opened, open_directory};
 use crate::service::error::{OperationError, ServiceError};
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::forward::group_error;
+use crate::service::protocol::addresses::is_same;
 use crate::service::protocol::message::{Request, Response};
 use crate::service::state::State;
 use crate::settings::Settings;
@@ -76,7 +77,8 @@ async fn ask_peers(
     let mut addresses = BTreeSet::new();
     addresses.extend(peers::resolve(endpoint, &settings.peers, settings.expected_peers).await);
     addresses.extend(format.membership.members().flat_map(|member| member.addresses.clone()));
-    addresses.retain(|address| Some(address) != opened.record.address.as_ref());
+    let own_address = opened.record.address.as_ref();
+    addresses.retain(|address| own_address.is_none_or(|own| !is_same(own, address)));
     if addresses.is_empty() {
         return Err("it has no peers; restore a backup".to_owned());
     }

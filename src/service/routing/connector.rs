@@ -84,6 +84,10 @@ pub(crate) async fn open(
         return Err(ServiceError::Unreachable(NO_MAIN_GROUP.to_owned()));
     }
 
+    // One name is enough for the first link. The other lookups go on, so that a failover need not wait.
+    let addresses: Vec<_> = view.addresses().cloned().collect();
+    peers::look_up(&endpoint, &addresses, 1).await;
+
     let options = remote_options(&settings, view.cluster);
     let members = Arc::new(Members {
         endpoint,
@@ -96,7 +100,6 @@ pub(crate) async fn open(
     let mut tasks = JoinSet::new();
     tasks.spawn(certificates::keep_current(credentials, saved, Role::Client, Problems::default()));
     tasks.spawn(Arc::clone(&members).keep_current());
-    tasks.spawn(Arc::clone(&members).look_up_members());
 
     let connector = Connector { members, _tasks: tasks };
     match Connection::open(Arc::new(connector), options.clone()).await {
@@ -113,6 +116,7 @@ async fn discover(
 ) -> Result<(View, Description), ServiceError> {
     let deadline = Instant::now() + settings.node.request_timeout;
     loop {
+        let looked_up = peers::count_looked_up(endpoint, &settings.peers);
         let mut failures = Vec::new();
         let mut probes = probe(endpoint, settings.peers.iter().cloned());
         while let Some((address, probe)) = probes.next().await {
@@ -127,7 +131,8 @@ async fn discover(
             }
         }
 
-        if Instant::now() >= deadline {
+        // A lookup may take longer than a request.
+        if Instant::now() >= deadline && looked_up == settings.peers.len() {
             return Err(ServiceError::Unreachable(failures.join("; ")));
         }
         sleep(with_jitter(PAUSES.pause())).await;
@@ -191,12 +196,6 @@ impl Members {
                 sleep(with_jitter(pauses.next_pause())).await;
             }
         }
-    }
-
-    /// Looks up the members' names now, so that a failover need not wait for that.
-    async fn look_up_members(self: Arc<Self>) {
-        let addresses: Vec<_> = self.view().addresses().cloned().collect();
-        peers::look_up_all(&self.endpoint, addresses.iter()).await;
     }
 
     /// Waits for the member that last answered to report a change, or that there was none.

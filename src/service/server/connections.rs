@@ -20,7 +20,6 @@ use crate::service::gossip;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::lineage::conflict::Conflict;
 use crate::service::membership::{Members, address, admit, forward, rejoin, rotation};
-use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::message::{Request, Response, WATCH_TIMEOUT};
 use crate::service::protocol::profile::Rival;
 use crate::service::server::client_link::PerClient;
@@ -54,7 +53,7 @@ async fn serve_stream(parts: Arc<Parts>, stream: ControlStream) -> io::Result<()
     let mut request = timeout(state.request_timeout(), exchange::read(&mut *link)).await?;
     while let Ok(Request::Describe { member, caller: description }) = request {
         if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
-            let address = canonical(&address);
+            let address = state.spell(&address);
             state.endpoint.note_contact(&address);
             parts.members.note_contact(address, description.map(|boxed| *boxed)).await;
         }
@@ -150,16 +149,18 @@ async fn on_replica(
     let node = state.node().ok_or_else(not_started)?;
     if let Request::Join { address, key, as_observer } = request {
         check_joiner(&parts.members, caller, &address).await?;
-        state.endpoint.note_contact(&canonical(&address));
-        admit::admit(&parts.members, node, &canonical(&address), key, as_observer).await?;
+        let address = state.spell(&address);
+        state.endpoint.note_contact(&address);
+        admit::admit(&parts.members, node, &address, key, as_observer).await?;
         return Ok(Response::Accepted);
     }
     if let Request::Move { address, process } = request {
         if !caller.may_be_node_at(&address) {
             return Err(not_a_node_at(&address.escape_debug().to_string()));
         }
-        state.endpoint.note_contact(&canonical(&address));
-        address::answer_move(state, node, caller, &canonical(&address), process).await?;
+        let address = state.spell(&address);
+        state.endpoint.note_contact(&address);
+        address::answer_move(state, node, caller, &address, process).await?;
         return Ok(Response::Accepted);
     }
 

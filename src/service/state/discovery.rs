@@ -1,7 +1,7 @@
 //! The facts from which a node describes itself and its cluster to others.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::port::Format;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::service::directory::lineage_store::LineageStore;
 use crate::service::directory::opened::Opened;
-use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::addresses::{Spelling, canonical};
 use crate::service::protocol::profile::{
     Millis, Names, Origin, Profile, Rival, millis, wall_millis,
 };
@@ -22,10 +22,13 @@ pub(crate) struct Discovery {
     /// The configured peers, sorted.
     pub(crate) peers: Vec<String>,
     pub(crate) expected_peers: usize,
+    pub(crate) spelling: Spelling,
     pub(crate) lineage: LineageStore,
     pub(crate) transports: Transports,
     /// The names of the port's own paths.
     pub(crate) paths: Vec<String>,
+    /// When a check first waited for lookups.
+    pub(crate) lookups_began: OnceLock<Instant>,
     only_joins: bool,
     started: Instant,
     started_at: Millis,
@@ -58,23 +61,26 @@ pub(crate) struct Known {
 impl Discovery {
     pub(crate) fn new(settings: &Settings, opened: &Opened, endpoint: &ControlEndpoint) -> Self {
         let record = &opened.record;
-        let mut peers: Vec<_> = settings.peers.iter().map(|peer| canonical(peer)).collect();
-        peers.sort();
+        let spelling = Spelling::of(settings);
+        let mut peers: Vec<_> = settings.peers.iter().map(|peer| spelling.spell(peer)).collect();
+        peers.sort_by_key(|peer| canonical(peer));
 
         let known = Known {
             names: record.names.clone(),
             origin: record.origin,
             resolved_peers: peers.clone(),
-            new_address: settings.advertise.as_deref().map(canonical),
+            new_address: settings.advertise.as_deref().map(|address| spelling.spell(address)),
             former_address: record.former_address.clone(),
             ..Known::default()
         };
         Self {
             peers,
             expected_peers: settings.expected_peers,
+            spelling,
             lineage: LineageStore::new(&opened.directory, opened.lineage.clone()),
             transports: Transports::of(settings),
             paths: endpoint.own_paths().iter().map(ToString::to_string).collect(),
+            lookups_began: OnceLock::new(),
             only_joins: !settings.founding || settings.observer,
             started: Instant::now(),
             started_at: wall_millis(time::system_now()),

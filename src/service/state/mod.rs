@@ -5,6 +5,7 @@
 
 mod discovery;
 pub(super) mod health;
+mod lookups;
 
 use core::time::Duration;
 use std::sync::{Arc, OnceLock};
@@ -26,6 +27,7 @@ use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
 use crate::service::groups::Groups;
 use crate::service::groups::any_replica::AnyReplica;
+use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::{Description, Probe, Standing, View};
 use crate::service::protocol::waiting::Waiting;
 use crate::service::state::discovery::Discovery;
@@ -178,6 +180,11 @@ impl State {
         self.endpoint.local_addr().is_some_and(|bound| address.parse() == Ok(bound))
     }
 
+    /// Returns `address` in the form in which this node dials and stores it.
+    pub(crate) fn spell(&self, address: &str) -> String {
+        self.discovery.spelling.spell(address)
+    }
+
     /// Asks the node at `address` for its description, and gives it this member's.
     pub(crate) async fn introduce(&self, address: &str) -> Probe {
         let own = self.describe();
@@ -215,7 +222,8 @@ impl State {
     }
 
     fn empty_standing(&self, only_joins: bool) -> Standing {
-        let founders = self.discovery.known().resolved_peers.clone();
+        let peers = self.discovery.known().resolved_peers.clone();
+        let founders = peers.iter().map(|peer| canonical(peer)).collect();
         // Founders of an earlier release do not know `only_joins`.
         let has_waited = !only_joins && self.opened_at.elapsed() >= FOUNDING_DELAY;
         let contact = self.discovery.known().contacts.first().cloned();

@@ -7,6 +7,7 @@
 mod access;
 mod audits;
 mod bootstrap;
+mod carrier_names;
 mod clients;
 mod copies;
 mod crashes;

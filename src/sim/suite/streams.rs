@@ -7,11 +7,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use paxos_transport_quic::StreamCarrier;
+use paxos_transport_quic::{Limits, StreamCarrier};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, yield_now};
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::payloads::Payloads;
 use super::{AGAIN, PATIENCE, QUIET, Report};
+use crate::settings::Settings;
 
 const CONNECTS: &str = "`connect` must reach the listener at its address, even the node's own";
 const DELIVERS: &str = "a stream must deliver all flushed bytes, and wake its reader";
@@ -35,6 +37,9 @@ const TAG_BYTES: usize = 8;
 /// - dropping a stream ends the other side's reading, and dropping a listener frees its address;
 /// - a dropped `connect`, a silent connection or a node's restart harms no other connection.
 ///
+/// As in a node, `addresses` must be valid as `peers`, and reach the carrier exactly as they are
+/// written. Pass names like those that you will use.
+///
 /// `make` returns the carrier of the node at one of `addresses`. It is called again for a restart,
 /// after that node's carrier, listener and streams were dropped. Needs a tokio runtime, whose time
 /// may be paused if the carrier uses no sockets.
@@ -46,6 +51,11 @@ pub async fn carrier<C: StreamCarrier>(
     addresses: [&str; 3],
     mut make: impl AsyncFnMut(&str) -> C,
 ) -> Report {
+    let settings = Settings { peers: addresses.map(String::from).into(), ..Settings::default() };
+    if let Err(error) = settings.check() {
+        panic!("a node must accept the addresses: {error}");
+    }
+
     let (sender, accepted) = mpsc::unbounded_channel();
     let mut nodes = Nodes {
         addresses,
@@ -54,6 +64,7 @@ pub async fn carrier<C: StreamCarrier>(
         accepted,
         targets: BTreeMap::new(),
         payloads: Payloads::new(),
+        is_slow: AtomicBool::new(false),
     };
     for (node, address) in addresses.into_iter().enumerate() {
         let carrier = Arc::new(make(address).await);
@@ -86,6 +97,12 @@ pub async fn carrier<C: StreamCarrier>(
     }
 
     let mut report = Report::default();
+    if nodes.is_slow.into_inner() {
+        report.skip(
+            "that nodes can connect: the carrier is too slow for the default of \
+             `network.handshake_timeout`, so raise that",
+        );
+    }
     report.skip("that addresses from other nodes are checked: the suite dials only yours");
     report.skip("streams that are idle for long, and machines that fail without closing them");
     report
@@ -109,6 +126,8 @@ struct Nodes<'a, C: StreamCarrier> {
     /// The node that each tag was sent to.
     targets: BTreeMap<Bytes, usize>,
     payloads: Payloads,
+    /// Whether a `connect` has taken longer than a node waits by default.
+    is_slow: AtomicBool,
 }
 
 impl<C: StreamCarrier> Nodes<'_, C> {
@@ -133,8 +152,13 @@ impl<C: StreamCarrier> Nodes<'_, C> {
 
     /// Connects, and writes first, as a node does.
     async fn dial(&self, from: usize, to: usize, tag: &[u8]) -> io::Result<Box<C::Stream>> {
+        let began = Instant::now();
         let mut stream =
             Box::new(Box::pin(self.running[&from].0.connect(self.addresses[to])).await?);
+        if began.elapsed() > Limits::default().handshake_timeout {
+            self.is_slow.store(true, Ordering::Relaxed);
+        }
+
         stream.write_all(tag).await?;
         stream.flush().await?;
         Ok(stream)

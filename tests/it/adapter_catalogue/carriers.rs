@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use paxos::quic::StreamCarrier;
 use paxos::sim::suite::{self, Report};
@@ -25,10 +26,12 @@ enum Quirk {
     EndIsError,
     NoHalfClose,
     WaitsForListener,
+    ConnectsSlowly,
 
     // Against a rule.
     CannotListen,
     ResolvesAddresses,
+    DialsInLowerCase,
     CannotReachItself,
     DialsFirstAddress,
     FallsBackToAnyNode,
@@ -56,6 +59,7 @@ enum Quirk {
 const BROKEN: &[(Quirk, &str)] = &[
     (Quirk::CannotListen, "`listen` must accept"),
     (Quirk::ResolvesAddresses, "must reach the listener"),
+    (Quirk::DialsInLowerCase, "must reach the listener"),
     (Quirk::CannotReachItself, "even the node's own"),
     (Quirk::DialsFirstAddress, "no other node"),
     (Quirk::FallsBackToAnyNode, "no other node"),
@@ -95,6 +99,7 @@ impl Pipes {
         let right = listeners.get(address).filter(|listener| !listener.is_closed());
         let found = match self.quirk {
             Quirk::ResolvesAddresses => address.parse::<std::net::SocketAddr>().ok().and(right),
+            Quirk::DialsInLowerCase => listeners.get(&address.to_ascii_lowercase()),
             Quirk::CannotReachItself if address == self.address => None,
             Quirk::DialsFirstAddress => listeners.values().next(),
             Quirk::FallsBackToAnyNode => right.or(listeners.values().next()),
@@ -141,6 +146,9 @@ impl StreamCarrier for Pipes {
             self.dialling.acquire().await.unwrap().forget();
             tokio::task::yield_now().await;
             self.dialling.add_permits(1);
+        }
+        if quirk == Quirk::ConnectsSlowly {
+            tokio::time::sleep(Duration::from_secs(3)).await;
         }
         let listener = self.find(address);
         if listener.is_none() && quirk == Quirk::WaitsForListener {
@@ -252,6 +260,10 @@ impl Drop for Pipe {
 }
 
 async fn run(quirk: Quirk) -> Report {
+    run_at(["a:1", "a:2", "bB:1"], quirk).await
+}
+
+async fn run_at(addresses: [&str; 3], quirk: Quirk) -> Report {
     let listeners = Arc::default();
     let make = async |address: &str| Pipes {
         quirk,
@@ -260,13 +272,26 @@ async fn run(quirk: Quirk) -> Report {
         dialling: Semaphore::new(1),
         accepts: AtomicUsize::new(0),
     };
-    suite::carrier(["a:1", "a:2", "b:1"], make).await
+    suite::carrier(addresses, make).await
 }
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 async fn suite_names_each_broken_rule() {
     assert_caught(BROKEN, run).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "a node must accept the addresses")]
+async fn suite_refuses_addresses_that_a_node_refuses() {
+    run_at(["a:1", "A:1", "b:1"], Quirk::Plain).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn suite_names_the_limit_that_a_slow_carrier_exceeds() {
+    for (quirk, is_slow) in [(Quirk::ConnectsSlowly, true), (Quirk::Plain, false)] {
+        assert_eq!(run(quirk).await.to_string().contains("network.handshake_timeout"), is_slow);
+    }
 }
 
 #[tokio::test(start_paused = true)]

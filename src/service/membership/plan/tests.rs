@@ -37,7 +37,7 @@ fn round(probes: [Option<Description>; 3]) -> Round {
 }
 
 fn planner(key: u8) -> Planner {
-    Planner::new(&empty(key), "[::]:1", None)
+    Planner::new(&empty(key), "[::]:1", None, Spelling::default())
 }
 
 /// Returns the format that founder `key` of keys 1, 2 and 3 decides on.
@@ -57,6 +57,33 @@ fn settled(planner: &mut Planner, round: &Round) -> Step {
 #[track_caller]
 fn assert_waits(step: &Step, expected: &str) {
     assert!(matches!(step, Step::Wait(reason) if reason.text.contains(expected)), "{step:?}");
+}
+
+#[test]
+fn founders_store_a_spelling_only_if_they_all_have_it() {
+    let found = |spellings: [[&str; 3]; 3], own: usize| {
+        let lists = spellings.map(|peers| peers.map(String::from).to_vec());
+        let nodes = [0, 1, 2].map(|index| {
+            let profile = Profile { peers: lists[index].clone(), ..Profile::default() };
+            Description { profile: Some(profile), ..empty(index as u8 + 1) }
+        });
+        let mut planner = Planner::new(&nodes[own], "[::]:1", None, Spelling::default());
+        planner.set_peers(lists[own].clone(), 0);
+
+        let round = lists[own].iter().cloned().zip(nodes.map(Ok)).collect();
+        let Step::Format(format) = settled(&mut planner, &round) else { panic!("it founds") };
+        (format.cluster, format.membership)
+    };
+
+    let written = ["a:1", "B:1", "c:1"];
+    let (cluster, membership) = found([written; 3], 0);
+    assert_eq!(cluster, founded(1).cluster);
+    assert_eq!(membership.voters()[1].addresses, ["B:1"]);
+
+    // A founder of release 0.1.7 has only the lower case.
+    for own in 0..3 {
+        assert_eq!(found([written, written, PEERS], own), (cluster, founded(1).membership));
+    }
 }
 
 /// **J2** The cluster id, the replica ids and the first membership are a function of the founders'
@@ -122,7 +149,7 @@ fn wiped_node_joins_through_the_leader_with_its_old_address() {
     assert_eq!(settled(&mut planner(7), &round), join("c:1"));
     assert_waits(&settled(&mut planner(8), &round), "set `advertise`");
     assert_eq!(
-        settled(&mut Planner::new(&empty(8), "10.0.0.4:1", None), &round),
+        settled(&mut Planner::new(&empty(8), "10.0.0.4:1", None, Spelling::default()), &round),
         join("10.0.0.4:1")
     );
 }
@@ -130,7 +157,8 @@ fn wiped_node_joins_through_the_leader_with_its_old_address() {
 #[test]
 fn does_not_join_as_an_extra_member_while_a_silent_name_may_be_its_own() {
     let round = round([Some(member_of(&founded(1), 1, Some(1))), Some(empty(2)), None]);
-    let step = settled(&mut Planner::new(&empty(8), "10.0.0.3:1", None), &round);
+    let step =
+        settled(&mut Planner::new(&empty(8), "10.0.0.3:1", None, Spelling::default()), &round);
     assert_waits(&step, "unless it is c:1");
 }
 
@@ -148,7 +176,8 @@ fn two_of_three_wiped_wait_and_explain_the_recovery() {
 fn does_not_replace_a_member_whose_name_leads_here_beside_its_own() {
     let mut round = round([Some(member_of(&founded(1), 1, Some(1))), Some(empty(8)), None]);
     round.insert("d:1".into(), Ok(empty(8)));
-    let step = settled(&mut Planner::new(&empty(8), "[::]:1", Some("d:1")), &round);
+    let step =
+        settled(&mut Planner::new(&empty(8), "[::]:1", Some("d:1"), Spelling::default()), &round);
     assert_waits(&step, "both b:1 and d:1 lead to this node");
 }
 
@@ -239,7 +268,8 @@ fn j8_node_joins_only_a_cluster_that_fits_its_peers() {
         let mut round = round([member(1), member(2), None]);
         round.insert(own.to_owned(), Ok(node.clone()));
 
-        let step = settled(&mut Planner::new(&node, "[::]:1", Some(own)), &round);
+        let step =
+            settled(&mut Planner::new(&node, "[::]:1", Some(own), Spelling::default()), &round);
         if joins {
             assert!(matches!(step, Step::Join { .. }), "{own} with {peers:?}: {step:?}");
         } else {

@@ -152,6 +152,12 @@ impl World {
         lock(&self.shared.names).set(name, addresses);
     }
 
+    /// Makes the name servers of a host stop answering.
+    #[cfg(test)]
+    pub(crate) fn silence_name(&self, name: &str) {
+        lock(&self.shared.names).silent.insert(name.to_ascii_lowercase());
+    }
+
     /// Returns the most dials without an answer that any node has made to one address in a minute.
     pub(crate) fn most_unanswered_dials(&self) -> usize {
         self.network().most_unanswered

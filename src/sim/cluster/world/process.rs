@@ -322,15 +322,17 @@ impl paxos_env::sim::Process for State {
     }
 
     fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        if self.machine.lookups().fails && name.parse::<SocketAddr>().is_err() {
+        let names = lock(&self.machine.world().shared.names);
+        let fails = self.machine.lookups().fails || names.silence(name).is_some();
+        if fails && name.parse::<SocketAddr>().is_err() {
             return Err(io::Error::other("temporary failure in name resolution"));
         }
-        let names = lock(&self.machine.world().shared.names);
         names.resolve(&format!("{}/{name}", self.machine.name())).or_else(|_| names.resolve(name))
     }
 
-    fn lookup_delay(&self) -> Duration {
-        self.machine.lookups().delay
+    fn lookup_delay_of(&self, name: &str) -> Duration {
+        let silence = lock(&self.machine.world().shared.names).silence(name);
+        silence.unwrap_or(self.machine.lookups().delay)
     }
 
     fn boot_id(&self) -> String {

@@ -5,7 +5,7 @@ use core::time::Duration;
 use futures::future::join_all;
 
 use super::SECOND;
-use super::fixtures::{Cluster, Member, logging_world};
+use super::fixtures::{Cluster, Member, Texts, logging_world};
 use super::nodes::settings;
 use crate::Settings;
 use crate::sim::cluster::world::{Lookups, Machine};
@@ -157,4 +157,117 @@ fn second_cluster_is_noticed_soon_after_a_listed_name_stops_leading_to_the_node_
     cluster.world.set_name("seed", &[b.address()]);
     cluster.world.run_for(7 * SECOND).unwrap();
     assert!(member.problem("other_cluster").is_some());
+}
+
+/// Returns a cluster whose first member is down, together with the name servers of its name.
+fn found_and_silence_one() -> Cluster {
+    let cluster = found(Lookups::default());
+    cluster.members[0].process.kill();
+    cluster.world.silence_name("a");
+    cluster.world.run_for(5 * SECOND).unwrap();
+    cluster
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn silent_names_do_not_hold_up_a_restart_or_a_reboot() {
+    let cluster = found_and_silence_one();
+    cluster.world.silence_name("former");
+    let machine = &cluster.machines[1];
+    let mut settings = named_settings(machine);
+    settings.peers.push("former:7000".to_owned());
+
+    cluster.members[1].process.kill();
+    for _ in 0..2 {
+        let began = cluster.world.now();
+        let member = cluster.run(Member::start(machine, settings.clone()));
+        cluster.run(member.ready());
+        cluster.run(member.add(1)).unwrap();
+        let took = cluster.world.now().saturating_sub(began);
+        assert!(took < 5 * SECOND, "{took:?}");
+        machine.cut_power();
+    }
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn node_whose_name_servers_are_all_silent_serves_once_the_others_dial_it() {
+    let cluster = found(Lookups::default());
+    let machine = &cluster.machines[2];
+    cluster.members[2].process.kill();
+    machine.set_lookups(Lookups { delay: 40 * SECOND, fails: true });
+
+    let began = cluster.world.now();
+    let member = cluster.run(Member::start(machine, named_settings(machine)));
+    cluster.run(member.add(1)).unwrap();
+    assert!(cluster.world.now().saturating_sub(began) < 10 * SECOND);
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn silent_name_does_not_hold_up_a_join() {
+    let cluster = found_and_silence_one();
+    let began = cluster.world.now();
+    let joined = start_ready(&cluster, &cluster.machines[3]);
+    cluster.run(joined.add(1)).unwrap();
+
+    let took = cluster.world.now().saturating_sub(began);
+    assert!(took < 15 * SECOND, "{took:?}");
+}
+
+/// Returns how long a new client on the fourth machine takes for its first write.
+fn first_write_of_a_client(cluster: &Cluster) -> Duration {
+    let began = cluster.world.now();
+    let settings = named_settings(&cluster.machines[3]);
+    let writing = cluster.machines[3].start("client").spawn(async {
+        let client = crate::connect::<Texts>(settings).await.unwrap();
+        client.execute("text".to_owned()).await.unwrap();
+    });
+    cluster.run(writing).unwrap();
+    cluster.world.now().saturating_sub(began)
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn client_passes_over_a_silent_name_but_waits_if_all_are_slow() {
+    let cluster = found_and_silence_one();
+    assert!(first_write_of_a_client(&cluster) < 3 * SECOND);
+
+    cluster.machines[3].set_lookups(Lookups { delay: 20 * SECOND, fails: false });
+    assert!(first_write_of_a_client(&cluster) < 25 * SECOND);
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn address_of_a_deleted_name_is_free_for_another_cluster() {
+    let cluster = found(Lookups::default());
+    let machine = &cluster.machines[2];
+    cluster.members[2].process.kill();
+    cluster.world.set_name("c", &[]);
+    cluster.world.run_for(20 * SECOND).unwrap();
+
+    cluster.world.set_name("other", &[machine.address()]);
+    let mut settings = named_settings(machine);
+    settings.dir = Some("/other".into());
+    settings.peers = vec!["other:7000".to_owned()];
+    settings.advertise = None;
+    let other = cluster.run(Member::start(machine, settings));
+    cluster.run(other.ready());
+    assert_eq!(other.node.membership().unwrap().members().count(), 1);
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn linked_members_still_call_each_other_while_their_names_are_denied() {
+    let cluster = found(Lookups::default());
+    let (_, ballot) = cluster.leader().unwrap();
+    cluster.machines.iter().for_each(|machine| cluster.world.set_name(machine.name(), &[]));
+    cluster.world.run_for(20 * SECOND).unwrap();
+    assert_eq!(cluster.use_all_nodes(), 0);
+    assert_eq!(cluster.leader().unwrap().1, ballot);
+
+    // A follower dials the leader for this request.
+    let follower = cluster.members.iter().find(|member| member.ballot_as_leader().is_none());
+    let follower = follower.unwrap();
+    cluster.run(follower.process.scope(follower.node.transfer(None))).unwrap().unwrap();
 }

@@ -25,7 +25,7 @@ const OTHERS_WEIGHT: u32 = 2;
 const PASS_TIME_MAX: Duration = Duration::from_millis(100);
 const TURNS_MAX: usize = 1024;
 /// The most turns that one handshake adds, so that a single pause of the process adds few.
-const GROWTH_MAX: usize = 3;
+const GROWTH_MAX: usize = 15;
 
 pub(super) struct Turns {
     pub(super) free: Semaphore,

@@ -142,6 +142,37 @@ fn service_folders_import_only_from_lower_layers() {
 }
 
 #[test]
+fn driver_parts_import_only_from_earlier_parts() {
+    let parts = listed_modules("| Driver part |", 0);
+    let root = read("src/runtime/driver/mod.rs");
+    // A part's type is imported through the driver's own `use self::part::Type`.
+    let rank = |name: &str| {
+        parts
+            .iter()
+            .position(|part| part == name || root.contains(&format!("use self::{part}::{name};")))
+    };
+    let mut count = 0;
+    let mut faults = Vec::new();
+
+    for source in all().iter().filter(|source| !source.path.ends_with("tests.rs")) {
+        let Some(path) = source.path.strip_prefix("src/runtime/driver/") else { continue };
+        let Some((part, _)) = path.split_once('/') else { continue };
+        let own = rank(part).unwrap_or_else(|| panic!("ARCHITECTURE.md lacks {part}"));
+
+        let code = code_without_tests(source).replace("crate::", "root::");
+        for name in imported_names(&code.replace("root::runtime::driver::", "crate::")) {
+            count += 1;
+            if name == "Driver" || rank(name) > Some(own) {
+                faults.push(format!("{} imports {name}", source.path));
+            }
+        }
+    }
+
+    assert!(count > 50, "found only {count} imports");
+    assert_none(&faults, "a part of the driver imports the driver or a later part");
+}
+
+#[test]
 fn decisions_do_no_io() {
     let mut sources = all();
     sources.retain(|source| {

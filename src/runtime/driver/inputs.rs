@@ -1,26 +1,38 @@
-//! Polls the transport, the clients and the workers, and feeds the replica.
+//! Polls the transport, the clients and the workers, and passes each input to its part.
 
 use core::task::{Context, Poll};
 
-use paxos_core::ids::Time;
+use bytes::Bytes;
+use paxos_core::codec::BATCH_HEADER_LEN;
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::message::{Body, Message};
-use paxos_core::port::{Channel, DiskSpace, TransportEvent};
+use paxos_core::output::LoadTicket;
+use paxos_core::port::{Channel, DiskSpace, Loaded, TransportEvent};
+use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
+use paxos_core::value::Level;
 use tokio::sync::mpsc;
 
-use crate::runtime::driver::{Driver, packet};
-use crate::runtime::mailbox::{Control, Source, WorkerEvent};
+use crate::equal_states::audit::AuditFrame;
+use crate::runtime::driver::env::packet;
+use crate::runtime::driver::{Approvals, Comparisons, Driver, Leadership, Stage};
+use crate::runtime::mailbox::{AuditEvent, Control, SlotDigest, Source, WorkerEvent};
+use crate::runtime::pipeline::queue::{Forwarded, Request};
+use crate::runtime::pipeline::reads::PeerRead;
 use crate::runtime::shared::{Closing, Shared};
+use crate::runtime::switch::GroupLink;
+use crate::runtime::wire::fitness::FitnessReport;
+use crate::runtime::wire::frame::{self, HostFrame};
 use crate::types::error::StopReason;
 
 /// A channel that is polled only after it has woken the driver.
-pub(super) struct Inbox<T> {
-    pub(super) receiver: mpsc::UnboundedReceiver<T>,
-    pub(super) source: Source,
+struct Inbox<T> {
+    receiver: mpsc::UnboundedReceiver<T>,
+    source: Source,
 }
 
 impl<T> Inbox<T> {
-    pub(super) fn new(receiver: mpsc::UnboundedReceiver<T>, shared: &Shared) -> Self {
+    fn new(receiver: mpsc::UnboundedReceiver<T>, shared: &Shared) -> Self {
         Self { receiver, source: Source::new(&shared.driver) }
     }
 
@@ -38,33 +50,69 @@ impl<T> Inbox<T> {
     }
 }
 
+/// The driver's queues, and the inputs that it has collected and not yet handled.
+pub(super) struct Intake {
+    pub(super) stage: Stage,
+    request_inbox: Inbox<Request>,
+    worker_inbox: Inbox<WorkerEvent>,
+    events: Vec<TransportEvent>,
+    pub(super) requests: Vec<Request>,
+    pub(super) controls: Vec<Control>,
+    pub(super) worker_events: Vec<WorkerEvent>,
+}
+
+impl Intake {
+    pub(super) fn new(
+        requests: mpsc::UnboundedReceiver<Request>,
+        worker_events: mpsc::UnboundedReceiver<WorkerEvent>,
+        shared: &Shared,
+    ) -> Self {
+        Self {
+            stage: Stage::Act,
+            request_inbox: Inbox::new(requests, shared),
+            worker_inbox: Inbox::new(worker_events, shared),
+            events: Vec::new(),
+            requests: Vec::new(),
+            controls: Vec::new(),
+            worker_events: Vec::new(),
+        }
+    }
+
+    /// Takes no more requests, and collects those that were sent.
+    pub(super) fn close(&mut self) {
+        self.request_inbox.receiver.close();
+        while let Ok(request) = self.request_inbox.receiver.try_recv() {
+            self.requests.push(request);
+        }
+    }
+}
+
 impl Driver {
     /// A host also closes its transport when it is dropped or its storage fails. The main group
     /// reports that cause.
     #[cold]
     fn cause_of_closed_transport(&mut self) -> StopReason {
-        if self.main_link.is_none() {
+        if self.env.main_link().is_none() {
             return StopReason::Transport;
         }
 
-        let queued = core::iter::from_fn(|| self.worker_events.receiver.try_recv().ok());
+        let queued = core::iter::from_fn(|| self.intake.worker_inbox.receiver.try_recv().ok());
         for event in self.intake.worker_events.drain(..).chain(queued) {
             if let WorkerEvent::Failed(reason) = event {
                 return reason;
             }
         }
 
-        let is_dropped = self.shared.closing() == Closing::AtOnce;
+        let is_dropped = self.env.shared.closing() == Closing::AtOnce;
         if is_dropped { StopReason::Shutdown } else { StopReason::Transport }
     }
 
     /// Collects all ready inputs. Only those that woke the task are polled, and the transport, which
     /// may rely on a poll after each `send`.
     pub(super) fn poll_intake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let intake = &mut self.intake;
-        while intake.events.len() < EVENTS_MAX {
-            match self.transport.poll_event(cx) {
-                Poll::Ready(Some(event)) => intake.events.push(event),
+        while self.intake.events.len() < EVENTS_MAX {
+            match self.links.transport_mut().poll_event(cx) {
+                Poll::Ready(Some(event)) => self.intake.events.push(event),
                 Poll::Ready(None) => {
                     self.stop = Some(self.cause_of_closed_transport());
                     return Poll::Ready(());
@@ -73,25 +121,58 @@ impl Driver {
             }
         }
 
-        let mut ready = !intake.events.is_empty();
-        ready |= self.hosted.as_ref().is_some_and(|hosted| hosted.has_notice());
-        self.shared.driver.register(cx.waker());
-        ready |= self.requests.collect(&mut intake.requests, REQUESTS_MAX);
-        ready |= self.worker_events.collect(&mut intake.worker_events, EVENTS_MAX);
+        let mut ready = !self.intake.events.is_empty();
+        ready |= self.hosting.has_notice();
+        self.env.shared.driver.register(cx.waker());
+        ready |= self.intake.request_inbox.collect(&mut self.intake.requests, REQUESTS_MAX);
+        ready |= self.intake.worker_inbox.collect(&mut self.intake.worker_events, EVENTS_MAX);
 
-        if self.shared.changed.take_due().is_some() {
-            self.shared.take_controls(&mut intake.controls);
+        if self.env.shared.changed.take_due().is_some() {
+            self.env.shared.take_controls(&mut self.intake.controls);
             ready = true;
         }
 
-        if self.timer.armed.is_some()
-            && let Some(mut cx) = self.timer.source.take_due()
-            && self.timer.alarm.poll_ring(&mut cx).is_ready()
-        {
-            self.timer.armed = None;
-            ready = true;
-        }
+        ready |= self.timer.has_rung();
         if ready { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Brings the replica up to date with its host, before any input is handled.
+    pub(super) fn sync_with_host(&mut self, now: Time) {
+        if let Some(is_draining) = self.env.main_link().and_then(GroupLink::take_drain_notice) {
+            let condition = self.condition(now);
+            self.leadership.set_drained(deps!(self, leadership), is_draining, condition);
+        }
+
+        let has_controls = !self.intake.controls.is_empty();
+        if let Some(is_draining) =
+            self.hosting.look_at_host(deps!(self, hosting), self.timer.wake_at, has_controls, now)
+        {
+            self.leadership.follow_host(&self.env, &mut self.replica, is_draining);
+        }
+    }
+
+    pub(super) fn on_requests(&mut self, now: Time) {
+        let arrived = &mut self.intake.requests;
+        self.env.shared.meters.requests.add(arrived.len() as u64);
+        let is_stuck = self.comparisons.is_stuck();
+        if !arrived.is_empty() || !self.approvals.is_empty() {
+            self.approvals.screen_requests(deps!(self, approvals, now), arrived, is_stuck, now);
+        }
+
+        self.requests.note_opened_session(&self.env);
+        self.snapshots.note_stuck(&self.env, is_stuck);
+        if !arrived.is_empty() {
+            self.comparisons.note_requests_at(&self.env, self.env.id);
+            let refuses_reads = || self.snapshots.refuses_reads(&self.env);
+            self.requests.take_requests(
+                &self.env,
+                &self.replica,
+                &self.history,
+                arrived,
+                refuses_reads,
+                now,
+            );
+        }
     }
 
     pub(super) fn on_events(&mut self, now: Time) {
@@ -100,69 +181,228 @@ impl Driver {
         }
 
         let mut events = core::mem::take(&mut self.intake.events);
-        let replica = self.id.number();
         for event in events.drain(..) {
             match event {
                 TransportEvent::Frame { from, channel, bytes } => match channel {
-                    Channel::Core => match paxos_core::codec::decode(&bytes) {
-                        // Keep the remaining space for promises and trims. To the protocol the
-                        // message is lost: other replicas vote, and the value is fetched later. A
-                        // full node should not take over leadership either.
-                        Ok(ref message)
-                            if self.disk_space == DiskSpace::Full && needs_space(message) =>
-                        {
-                            self.shared.meters.dropped_no_room.add(1);
-                        }
-                        // The core fetches again, from another peer if there is one.
-                        Ok(ref message) if self.distrusts(from, message) => {}
-                        Ok(ref message) => {
-                            self.record_heartbeat(from, message, now);
-                            self.time_answer(from, message, now);
-                            self.note_peer_needs(from, message, now);
-                            self.note_promise(from, message, bytes.len(), now);
-                            self.trace(now, || Event::Received { from, packet: packet(message) });
-                            self.replica.handle_message(from, message, now);
-                            self.review_referral(from, message, now);
-                            self.note_activity(from, message, now);
-                        }
-                        Err(error) => {
-                            tracing::debug!(replica, %from, %error, "dropped a frame");
-                            self.shared.meters.dropped_undecodable.add(1);
-                        }
+                    Channel::Core => self.on_core_frame(from, &bytes, now),
+                    Channel::Host if self.hosting.on_switch_frame(&self.replica, from, &bytes) => {}
+                    Channel::Host => match frame::decode(self.env.group, bytes) {
+                        Some(frame) if self.is_outdated(from, &frame) => {}
+                        Some(frame) => self.on_host_frame(from, frame, now),
+                        None => self.env.shared.meters.dropped_undecodable.add(1),
                     },
-                    Channel::Host if self.on_switch_frame(from, &bytes) => {}
-                    Channel::Host => self.on_host_frame(from, bytes, now),
-                    Channel::Snapshot => self.on_snapshot_frame(from, bytes, now),
+                    Channel::Snapshot => {
+                        self.snapshots.on_snapshot_frame(deps!(self, snapshots), from, bytes, now);
+                    }
                 },
                 TransportEvent::Up { peer, incarnation } => {
-                    // A host logs its links once for all groups.
-                    if !self.shares_transport() {
-                        tracing::info!(replica, %peer, life = %incarnation, "link up");
-                    }
-                    self.heartbeats.forget(peer);
-                    if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
-                        if self.group.number() == 0 {
-                            self.shared.note_link(incarnation);
-                        }
+                    if self.links.on_up(&self.env, peer, incarnation) {
                         self.on_link_lost(peer);
-                        self.snapshots.on_down(peer);
-                        self.begin_negotiation(peer, now);
+                        // The peer may have restarted, with another release or an older directory.
+                        self.history.forget(peer);
+                        self.leadership.forget_report(peer);
+                        self.approvals.forget(peer, now);
+                        self.links.begin_negotiation(&self.env, peer, now);
                     }
                 }
                 TransportEvent::Down { peer, reason } => {
-                    if !self.shares_transport() {
-                        tracing::info!(replica, %peer, reason, "link down");
-                    }
-                    self.incarnations.remove(&peer);
-                    self.releases.on_down(peer);
+                    self.links.on_link_down(&self.env, peer, &reason);
                     self.on_link_lost(peer);
-                    self.snapshots.on_down(peer);
                 }
-                TransportEvent::Refused { peer, reason } => self.on_link_refused(peer, reason, now),
-                TransportEvent::Drained { peer, lane } => self.backlog.on_drained(peer, lane),
+                TransportEvent::Refused { peer, reason } => {
+                    self.links.on_link_refused(&self.env, peer, reason, now);
+                }
+                TransportEvent::Drained { peer, lane } => self.links.on_drained(peer, lane),
             }
         }
         self.intake.events = events;
+    }
+
+    fn on_link_lost(&mut self, peer: ReplicaId) {
+        self.links.drop_frames_to(&self.env, &self.replica, peer);
+        self.requests.fail_forwarded_to(&self.env, peer);
+        self.snapshots.on_down(peer);
+    }
+
+    fn on_core_frame(&mut self, from: ReplicaId, bytes: &Bytes, now: Time) {
+        match paxos_core::codec::decode(bytes) {
+            // Keep the remaining space for promises and trims. To the protocol the message is lost:
+            // other replicas vote, and the value is fetched later. A full node should not take over
+            // leadership either.
+            Ok(ref message) if self.log.disk_space() == DiskSpace::Full && needs_space(message) => {
+                self.env.shared.meters.dropped_no_room.add(1);
+            }
+            // The core fetches again, from another peer if there is one.
+            Ok(ref message) if self.history.distrusts_message(&self.links, from, message) => {}
+            Ok(ref message) => {
+                if let Body::Heartbeat(heartbeat) = &message.body {
+                    self.progress.on_heartbeat(from, heartbeat);
+                    self.hosting.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
+                    if self.links.measure_heartbeat(&self.env, from, now) {
+                        let Self { clocks, env, replica, links, .. } = self;
+                        clocks.send_reading(env, replica, links, from, now);
+                    }
+                }
+                self.timing.time_answer(&self.env, from, message, now);
+                self.links.note_peer_needs(&self.timing, from, message, now);
+                if let Body::Promise(promise) = &message.body
+                    && self.links.note_promise(
+                        &self.env,
+                        &self.replica,
+                        from,
+                        promise,
+                        bytes.len(),
+                        now,
+                    )
+                {
+                    self.timing.set_late_promise(true);
+                }
+
+                self.env.trace(now, || Event::Received { from, packet: packet(message) });
+                self.replica.handle_message(from, message, now);
+                self.snapshots.review_referral(deps!(self, snapshots), from, message, now);
+                self.hosting.note_activity(deps!(self, hosting), from, message, now);
+            }
+            Err(error) => {
+                tracing::debug!(replica = self.env.id.number(), %from, %error, "dropped a frame");
+                self.env.shared.meters.dropped_undecodable.add(1);
+            }
+        }
+    }
+
+    /// Returns whether a frame belongs to an earlier incarnation of this node, or of its sender.
+    fn is_outdated(&self, from: ReplicaId, frame: &HostFrame) -> bool {
+        match *frame {
+            // This incarnation reuses the sequence numbers of the one that made the request.
+            HostFrame::Taken { origin, .. }
+            | HostFrame::Refused { origin, .. }
+            | HostFrame::Point { origin, .. }
+            | HostFrame::NoPoint { origin, .. } => origin != self.env.incarnation,
+            HostFrame::Announce { origin, .. }
+            | HostFrame::Compat { origin, .. }
+            | HostFrame::Tunables { origin, .. }
+            | HostFrame::History { origin, .. }
+            | HostFrame::Results { origin, .. }
+            | HostFrame::Fitness { origin, .. }
+            | HostFrame::Clock { origin, .. } => !self.links.is_from_current(from, origin),
+            HostFrame::Forward { .. }
+            | HostFrame::AskPoint { .. }
+            | HostFrame::Backlog { .. }
+            | HostFrame::Leaving { .. }
+            | HostFrame::Mark { .. }
+            | HostFrame::Audit { .. } => false,
+        }
+    }
+
+    fn on_host_frame(&mut self, from: ReplicaId, frame: HostFrame, now: Time) {
+        match frame {
+            HostFrame::Forward { origin, target, sequence, batch } => {
+                let bytes = batch.encoded_len() - BATCH_HEADER_LEN;
+                let forwarded = Forwarded { from, origin, sequence, bytes };
+                if self.requests.on_forward(deps!(self, requests), forwarded, target, batch, now) {
+                    self.comparisons.note_requests_at(&self.env, from);
+                }
+            }
+            HostFrame::Taken { sequence, slot, ballot, .. } => {
+                self.requests.on_taken(deps!(self, requests), from, sequence, slot, ballot, now);
+            }
+            HostFrame::Refused { sequence, reason, .. } => {
+                self.requests.on_refused(deps!(self, requests), from, sequence, reason, now);
+            }
+            HostFrame::AskPoint { origin, sequence } => {
+                self.comparisons.note_requests_at(&self.env, from);
+                let peer_read = PeerRead { peer: from, origin, sequence };
+                self.requests.on_read_index_request(deps!(self, requests), peer_read, now);
+            }
+            HostFrame::Point { sequence, slot, .. } => {
+                self.requests.on_read_index(&self.env, from, sequence, slot);
+            }
+            HostFrame::NoPoint { sequence, .. } => {
+                self.requests.on_no_read_index(&self.env, from, sequence, now);
+            }
+            HostFrame::Backlog { excess, .. } => self.requests.on_backlog(from, excess, now),
+
+            HostFrame::Announce { features, known, asks, .. } => {
+                self.on_announced(from, features, known, asks);
+            }
+            HostFrame::Tunables { tunables, .. } => {
+                self.links.on_peer_config(&self.env, from, &tunables);
+                self.requests.limit_runs(&self.links);
+            }
+            HostFrame::Compat { release, frame, .. } => self.approvals.on_compat_frame(
+                deps!(self, approvals, now),
+                from,
+                release,
+                frame,
+                now,
+            ),
+            HostFrame::Clock { reading, .. } => {
+                self.clocks.on_clock_reading(&self.env, &self.replica, from, reading);
+            }
+            HostFrame::History { frame, .. } => {
+                self.history.on_history_frame(&self.env, &mut self.links, from, frame);
+            }
+            HostFrame::Results { slot, results, .. } => {
+                self.scheduler.on_results(deps!(self, scheduler), from, slot, results);
+            }
+            HostFrame::Leaving { .. } => Leadership::on_leaving(&self.env, from),
+            HostFrame::Fitness { report, .. } => self.on_fitness(from, report, now),
+            HostFrame::Mark { slot, digest, asks, .. } => {
+                self.on_digest(from, SlotDigest { slot, digest }, asks);
+            }
+            HostFrame::Audit { origin, slot, frame } => {
+                self.route_audit_frame(from, origin, slot, frame);
+            }
+        }
+    }
+
+    fn on_announced(&mut self, from: ReplicaId, features: u64, known: Level, asks: bool) {
+        self.links.record_announcement(&self.env, from, features, known, asks);
+        Approvals::send_lineage(&self.env, &mut self.links, from);
+        self.links.send_config(&self.env, from, features);
+        self.clocks.begin_readings(&self.env, &self.replica, &mut self.links, from);
+        Comparisons::note_unaudited_peer(deps!(self, comparisons), from);
+    }
+
+    fn on_fitness(&mut self, from: ReplicaId, report: FitnessReport, now: Time) {
+        self.snapshots.note_report(from, report);
+        self.leadership.record_fitness(&self.env, from, report, now);
+        if report.asks {
+            let condition = self.condition(now);
+            self.leadership.send_fitness(
+                &self.env,
+                &self.replica,
+                &mut self.links,
+                from,
+                false,
+                condition,
+            );
+        }
+    }
+
+    fn on_digest(&mut self, from: ReplicaId, digest: SlotDigest, asks: bool) {
+        let stop = self.comparisons.on_peer_digest(deps!(self, comparisons), from, digest, asks);
+        self.stop_for(stop);
+    }
+
+    fn route_audit_frame(
+        &mut self,
+        from: ReplicaId,
+        origin: Incarnation,
+        slot: Slot,
+        frame: AuditFrame,
+    ) {
+        if let AuditFrame::Skip(bytes) = &frame {
+            if self.comparisons.on_skip_frame(deps!(self, comparisons), from, origin, bytes) {
+                self.leadership.yield_to_panicked(&self.env, &mut self.replica, from);
+            }
+        } else if let AuditFrame::Turn(frame) = frame
+            && self.env.audit_subject().is_some()
+        {
+            self.snapshots.on_turn_frame(&self.env, &mut self.links, from, frame);
+        } else {
+            self.comparisons.on_audit_frame(deps!(self, comparisons), from, origin, slot, frame);
+        }
     }
 
     pub(super) fn on_worker_events(&mut self, now: Time) {
@@ -174,39 +414,40 @@ impl Driver {
         for event in events.drain(..) {
             match event {
                 WorkerEvent::Durable(proofs, disk_space) => {
-                    self.on_disk_space(disk_space);
-                    if let Some(waited) = self.disk.on_durable(proofs.len(), now) {
-                        tracing::info!(
-                            replica = self.id.number(),
-                            ?waited,
-                            "storage has recovered from a stall"
-                        );
-                    }
-                    for proof in proofs {
-                        let through = proof.through();
-                        self.trace(now, || Event::Durable { through });
-                        self.replica.handle_durable(proof, now);
-                    }
+                    self.log.on_durable(&self.env, &mut self.replica, proofs, disk_space, now);
                 }
-                WorkerEvent::Loaded(ticket, loaded) => {
-                    self.trace(now, || Event::Loaded { values: loaded.values.len() });
-                    if let Some(loaded) = self.serve_loaded(ticket, loaded) {
-                        self.replica.handle_loaded(ticket, loaded, now);
-                    }
+                WorkerEvent::Loaded(ticket, loaded) => self.on_loaded(ticket, loaded, now),
+                WorkerEvent::Image(image) => {
+                    self.snapshots.on_image(deps!(self, snapshots), image, now);
                 }
-                WorkerEvent::Image(image) => self.on_image(image, now),
                 WorkerEvent::SyncBegan { head, state_bytes } => {
-                    self.on_sync_began(&head, state_bytes, now);
+                    self.snapshots.on_sync_began(deps!(self, snapshots), &head, state_bytes, now);
                 }
-                WorkerEvent::Schedule(schedule) => self.on_schedule(schedule),
+                WorkerEvent::Schedule(schedule) => {
+                    self.scheduler.on_schedule(deps!(self, scheduler), schedule);
+                }
                 WorkerEvent::Timer(timer) => self.scheduler.on_timer_command(timer),
-                WorkerEvent::Synced => self.on_synced(now),
-                WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
+                WorkerEvent::Synced => self.snapshots.on_synced(deps!(self, snapshots), now),
+                WorkerEvent::Snapshot(event) => {
+                    if let Some(meta) =
+                        self.snapshots.on_snapshot_event(deps!(self, snapshots), event, now)
+                    {
+                        self.on_restored(&meta, now);
+                    }
+                }
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
-                WorkerEvent::Copy(event) => self.on_copy_event(*event, now),
-                WorkerEvent::Digest(slot_digest) => self.on_own_digest(slot_digest),
+                WorkerEvent::Copy(event) => {
+                    self.snapshots.on_copy_event(deps!(self, snapshots), *event, now);
+                }
+                WorkerEvent::Digest(slot_digest) => {
+                    let stop =
+                        self.comparisons.on_own_digest(deps!(self, comparisons), slot_digest);
+                    self.stop_for(stop);
+                }
                 WorkerEvent::Audit(event) => self.on_audit_event(*event, now),
-                WorkerEvent::TrimWanted(excess_bytes) => self.on_trim_wanted(excess_bytes, now),
+                WorkerEvent::TrimWanted(excess_bytes) => {
+                    self.snapshots.on_trim_wanted(deps!(self, snapshots), excess_bytes, now);
+                }
                 // Every step asks for the permits that it needs.
                 WorkerEvent::PermitDue => {}
                 WorkerEvent::Failed(reason) => {
@@ -230,64 +471,95 @@ impl Driver {
                 #[cfg(all(feature = "service", feature = "sim"))]
                 Control::Campaign => self.replica.campaign_now(now),
                 #[cfg(feature = "service")]
-                Control::CommitApplied => self.replay_as_survivor(now),
+                Control::CommitApplied => {
+                    self.snapshots.replay_as_survivor(&self.env, &mut self.replica, now);
+                }
                 #[cfg(feature = "service")]
                 Control::RaiseRound(floor) => self.replica.raise_round(floor, now),
                 #[cfg(feature = "service")]
-                Control::SnapshotDamaged(meta) => {
-                    if self.snapshots.known.contains(&meta) {
-                        self.snapshots.mark_damaged(&meta, now);
-                    }
-                }
+                Control::SnapshotDamaged(meta) => self.snapshots.on_snapshot_damaged(&meta, now),
                 #[cfg(feature = "service")]
-                Control::StateDamaged(failure) => self.on_state_damaged(*failure),
+                Control::StateDamaged(failure) => {
+                    self.snapshots.on_state_damaged(&self.env, *failure);
+                }
                 #[cfg(feature = "ctl")]
-                Control::AllowCopies => self.allow_copies(),
-                Control::PreferLeader(host) => self.prefer_leader(host),
-                Control::Transfer(request) => self.start_transfer(request, now),
-                Control::Reconfigure(request) => self.queue_change(*request, now),
-                Control::Page(request) => self.serve_page(request, now),
-                Control::Snapshot(request) => self.on_snapshot_request(request, now),
-                Control::Lend(request) => self.open_newest_snapshot(request),
-                Control::LendAgreed(request) => self.open_agreed_snapshot(request),
+                Control::AllowCopies => self.snapshots.allow_copies(),
+                Control::PreferLeader(host) => {
+                    self.leadership.prefer_leader(deps!(self, leadership), host);
+                }
+                Control::Transfer(request) => {
+                    self.leadership.start_transfer(deps!(self, leadership), request, now);
+                }
+                Control::Reconfigure(request) => {
+                    self.membership.queue_change(&self.env, *request, now);
+                }
+                Control::Page(request) => {
+                    self.log.serve_page(&self.env, &mut self.replica, request, now);
+                }
+                Control::Snapshot(request) => {
+                    self.snapshots.on_snapshot_request(deps!(self, snapshots), request, now);
+                }
+                Control::Lend(request) => self.snapshots.open_newest_snapshot(&self.env, request),
+                Control::LendAgreed(request) => {
+                    self.snapshots.open_agreed_snapshot(self.comparisons.confirmed(), request);
+                }
                 #[cfg(feature = "ctl")]
-                Control::Recheck => self.request_check(),
+                Control::Recheck => self.comparisons.request_check(deps!(self, comparisons)),
                 // The caller may have stopped waiting.
                 Control::Trim(through, reply_tx) => {
-                    drop(reply_tx.send(self.trim_on_request(through)));
-                }
-            }
-        }
-    }
-
-    pub(super) fn on_applied(&mut self, now: Time) {
-        let intake = &mut self.intake;
-        // A state machine that restored a snapshot is ahead until the replica installs it too.
-        let applied = self.shared.applied().min(intake.delivered);
-        if applied > intake.reported {
-            intake.reported = applied;
-            if applied == intake.delivered {
-                intake.unreported_bytes = 0;
-            }
-            self.trace(now, || Event::Applied { through: applied });
-            self.replica.handle_applied(applied, now);
-        }
-    }
-
-    fn on_disk_space(&mut self, disk_space: DiskSpace) {
-        if disk_space != core::mem::replace(&mut self.disk_space, disk_space) {
-            match disk_space {
-                DiskSpace::Full => {
-                    tracing::warn!(
-                        replica = self.id.number(),
-                        "storage full: commands are refused"
+                    drop(
+                        reply_tx
+                            .send(self.snapshots.trim_on_request(deps!(self, snapshots), through)),
                     );
                 }
-                DiskSpace::Ample => {
-                    tracing::info!(replica = self.id.number(), "storage has space again");
+            }
+        }
+    }
+
+    fn on_loaded(&mut self, ticket: LoadTicket, loaded: Loaded, now: Time) {
+        self.env.trace(now, || Event::Loaded { values: loaded.values.len() });
+        if let Some(loaded) = self.log.serve_loaded(ticket, loaded)
+            && let Some(loaded) =
+                self.comparisons.on_read_ahead(deps!(self, comparisons), ticket, loaded)
+        {
+            self.replica.handle_loaded(ticket, loaded, now);
+        }
+    }
+
+    fn on_restored(&mut self, meta: &SnapshotMeta, now: Time) {
+        self.comparisons.on_state_copied(deps!(self, comparisons), meta.slot);
+        if self.snapshots.install(deps!(self, snapshots), meta, now) {
+            self.log.on_installed(meta.slot);
+            self.requests.end_rounds(&self.env, meta.slot, now);
+        }
+    }
+
+    fn on_audit_event(&mut self, event: AuditEvent, now: Time) {
+        match event {
+            AuditEvent::Report(inspected) => {
+                self.comparisons.on_inspected(deps!(self, comparisons), inspected, now);
+            }
+            AuditEvent::Paused => self.comparisons.on_paused(),
+            AuditEvent::CopyAbandoned(source) => {
+                self.comparisons.on_copy_abandoned(&self.env, source);
+            }
+            AuditEvent::Captured { pauses_long } => self.snapshots.on_captured(pauses_long),
+            AuditEvent::Recorded { pause } => self.snapshots.on_recorded(pause, now),
+            AuditEvent::Image(image) => self.snapshots.offer_repair_image(image),
+            AuditEvent::Repair { above, source, snapshot_tx } => {
+                if let Some(patience) =
+                    self.comparisons.patience_with(deps!(self, comparisons), source)
+                {
+                    self.snapshots.begin_repair(
+                        &self.links,
+                        above,
+                        source,
+                        snapshot_tx,
+                        patience,
+                        now,
+                    );
                 }
             }
-            self.timer.published = None;
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Carries out the replica's outputs.
+//! Carries out the replica's outputs, has the queued commands proposed, and publishes the status.
 
-use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Slot, Time};
-use paxos_core::output::{Output, ReadTicket, Role};
+use paxos_core::message::{Body, Message};
+use paxos_core::output::{Output, Recipients, Role, Status};
 use paxos_core::trace::Event;
 use paxos_core::value::Value;
 
 use crate::runtime::driver::Driver;
-use crate::runtime::mailbox::ApplyMsg;
-use crate::runtime::worker::journal::Job;
+use crate::runtime::driver::links::upgrade::FOUNDING;
+use crate::runtime::driver::requests::Proposing;
+use crate::runtime::status::{self, Progress, log_repair};
 use crate::types::error::StopReason;
 
 impl Driver {
@@ -18,60 +19,55 @@ impl Driver {
         while self.stop.is_none() {
             match self.replica.poll_output() {
                 Output::Send { to, ref message } => self.send(to, message, now),
-                Output::Persist(batch) => {
-                    self.trace(now, || Event::Persist {
-                        sequence: batch.sequence(),
-                        writes: batch.writes().to_vec(),
-                    });
-                    self.disk.on_submit(now);
-                    match self.intake.jobs.last_mut() {
-                        Some(Job::Persist(batches)) => batches.push(batch),
-                        _ => self.intake.jobs.push(Job::Persist(vec![batch])),
-                    }
-                }
-                Output::Load { ticket, range } => {
-                    self.shared.meters.loads.add(1);
-                    let from = range.from;
-                    let through = range.through;
-                    self.trace(now, || Event::Load { from, through });
-                    self.intake.jobs.push(Job::Load(ticket, range));
-                }
+                Output::Persist(batch) => self.log.persist(&self.env, batch, now),
+                Output::Load { ticket, range } => self.log.load(&self.env, ticket, range, now),
                 Output::Apply { slot, value } => {
-                    self.trace(now, || Event::Apply { slot, value: value.clone() });
+                    self.env.trace(now, || Event::Apply { slot, value: value.clone() });
                     self.record_committed(slot, &value);
                     values.push((slot, value));
                 }
-                Output::ReadsReady { through, point } => self.on_reads_ready(through, point, now),
-                Output::ReadsLost { through } => self.on_reads_lost(through, now),
+                Output::ReadsReady { through, point } => {
+                    self.requests.on_reads_ready(deps!(self, requests), through, point, now);
+                }
+                Output::ReadsLost { through } => {
+                    self.requests.on_reads_lost(deps!(self, requests), through, now);
+                }
                 Output::QuorumReadsReady { through, point } => {
-                    self.on_quorum_reads_ready(through, point, now);
+                    self.requests.on_quorum_reads_ready(
+                        &self.env,
+                        &self.history,
+                        through,
+                        point,
+                        now,
+                    );
                 }
                 Output::QuorumReadsLost { through, reason } => {
-                    self.on_quorum_reads_lost(through, reason, now);
+                    self.requests.on_quorum_reads_lost(&self.env, through, reason, now);
                 }
                 Output::SnapshotWanted { from, above } => {
-                    self.trace(now, || Event::SnapshotWanted { from, above });
-                    self.on_snapshot_wanted(from, above, now);
+                    self.env.trace(now, || Event::SnapshotWanted { from, above });
+                    self.snapshots.on_snapshot_wanted(&self.env, from, above, now);
                 }
                 Output::Halt(halt) => {
-                    self.trace(now, || Event::Halted { reason: halt.clone() });
-                    self.end_changes(&halt);
+                    self.env.trace(now, || Event::Halted { reason: halt.clone() });
+                    self.membership.end_changes(&halt);
                     self.stop = Some(StopReason::Halt(halt));
                     // Submit the pending writes, which must reach the disk despite the halt.
                     // Shutdown waits for the journal thread to finish them.
-                    let intake = &mut self.intake;
-                    self.journal.submit(&mut intake.jobs, &mut intake.worker_events);
+                    self.log.submit(&mut self.intake.worker_events);
                 }
                 Output::Idle { wake_at } => {
                     self.timer.wake_at = wake_at;
-                    self.settle_early_values(now);
-                    if self.intake.jobs.is_empty() {
+                    if self.log.settle_early_values() {
+                        self.snapshots.resume_early_image(deps!(self, snapshots), now);
+                        self.log.serve_held_pages(&self.env, &mut self.replica, now);
+                    }
+                    if !self.log.has_jobs() {
                         break;
                     }
 
-                    let intake = &mut self.intake;
-                    self.journal.submit(&mut intake.jobs, &mut intake.worker_events);
-                    if intake.worker_events.is_empty() {
+                    self.log.submit(&mut self.intake.worker_events);
+                    if self.intake.worker_events.is_empty() {
                         break;
                     }
                     self.on_worker_events(now);
@@ -79,87 +75,205 @@ impl Driver {
             }
         }
 
-        self.queue.drain.on_committed(self.replica.committed(), now);
-        // A proposal is no longer in flight once committed, even if it is not yet applied.
-        let has_ended_rounds = self.end_rounds(self.replica.committed(), now);
-        let has_delivered = self.deliver(values);
+        let has_ended_rounds =
+            self.requests.end_committed_rounds(&self.env, self.replica.committed(), now);
+        let may_apply_early = self.stop.is_none() && self.history.is_verified();
+        let has_delivered = self.log.deliver(&self.env, &self.replica, values, may_apply_early);
         self.refresh_leader(now) || has_delivered || has_ended_rounds
     }
 
     fn record_committed(&mut self, slot: Slot, value: &Value) {
         let bytes = value.encoded_len();
-        self.intake.unreported_bytes += bytes;
+        self.log.on_committed(slot, bytes);
         self.snapshots.count_delivered(slot, bytes);
         self.history.on_committed(slot, value);
-        self.read_for_skips(slot, core::slice::from_ref(value));
-        self.intake.delivered = slot;
-    }
-
-    fn deliver(&mut self, mut values: Vec<(Slot, Value)>) -> bool {
-        let delivered = values.len();
-        self.add_early_values(&mut values);
-        let Some((last, _)) = values.last() else {
-            return false;
-        };
-
-        let last = *last;
-        let intake = &self.intake;
-        let slots = last.distance_from(self.shared.applied());
-        // The replica stalls at these limits, so ask for a wake-up well before.
-        let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
-            || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
-        self.apply_tx.send(ApplyMsg::Values { values, delivered, wake });
-        true
-    }
-
-    /// Completes the proposals up to slot `last` and releases their in-flight bytes. Returns
-    /// whether there were any.
-    pub(super) fn end_rounds(&mut self, last: Slot, now: Time) -> bool {
-        let before = self.rounds.len();
-        while self.rounds.front().is_some_and(|round| round.slot <= last) {
-            let Some(round) = self.rounds.pop_front() else { break };
-            self.shared.meters.round.record_duration(now.since(round.begin));
-            for (peer, bytes) in round.forwards {
-                self.queue.complete_bytes(peer, bytes);
-            }
-        }
-        self.rounds.len() < before
+        let values = core::slice::from_ref(value);
+        self.comparisons.read_for_skips(deps!(self, comparisons), slot, values);
     }
 
     /// Records the current leader. Returns whether it changed.
     fn refresh_leader(&mut self, now: Time) -> bool {
         let leads = self.replica.role() == Role::Leader;
         let leader = self.replica.leader();
-        if (leads, leader) == (self.leads, self.leader) {
+        if (leads, leader) == (self.env.leads, self.env.leader) {
             return false;
         }
 
-        self.log_leader(leader, leads, now);
-        self.reads.abandon_request_if(|peer| leader.map(Ballot::leader) != Some(peer));
-        if let Some(ballot) = leader {
-            self.failover.on_leader(ballot, now);
-            self.queue.cancel_backoff();
-            self.forget_promises(now);
+        self.leadership.log_leader(deps!(self, leadership), leader, leads, now);
+        if leader.is_some() {
+            self.timing.set_late_promise(false);
+            self.links.forget_promises(&self.timing, now);
         }
-
-        if !leads {
-            self.rounds.clear();
-            self.queue.forget_peers();
-            let peer_reads = self.reads.lost(ReadTicket::MAX);
-            self.refuse_read_index_requests(peer_reads);
-        }
-
+        self.requests.on_new_leader(deps!(self, requests), leader, leads, now);
         self.timing.on_leader_change();
-        self.queue.drain.on_leader_change();
-        // Under a new ballot, the same slots are new proposals.
-        self.in_transit.values_mut().for_each(|in_transit| in_transit.forget_through(Slot::MAX));
-        self.leads = leads;
-        self.leader = leader;
+        self.links.forget_in_transit();
+        self.env.leads = leads;
+        self.env.leader = leader;
         self.history.restart(self.replica.committed());
 
         let role = self.replica.role();
-        self.trace(now, || Event::Role { role, leader });
-        self.timer.published = None;
+        self.env.trace(now, || Event::Role { role, leader });
+        self.env.mark_status_changed();
         true
+    }
+
+    /// Sends one of the replica's messages.
+    pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
+        if let Body::Heartbeat(heartbeat) = &message.body
+            && !self.env.is_hosted
+        {
+            self.timing.time_heartbeat(&self.replica, heartbeat, now);
+        }
+
+        match to {
+            Recipients::One(peer) => {
+                if let Body::Fetch(fetch) = &message.body {
+                    self.timing.on_fetch(fetch.from, now);
+                    self.history.prepare_to_learn_from(&self.env, &mut self.links, peer);
+                } else if let Body::Transfer(_) = message.body {
+                    self.leadership.note_transfer_by_priority(deps!(self, leadership), peer);
+                }
+                let referral = self.snapshots.referral(deps!(self, snapshots), peer, message, now);
+                let message = referral.as_ref().unwrap_or(message);
+                self.links.send_one(&self.env, &self.replica, peer, message, now);
+            }
+            Recipients::AllPeers
+                if self.env.is_hosted && matches!(message.body, Body::Heartbeat(_)) =>
+            {
+                self.hosting.send_hosted_heartbeat(deps!(self, hosting), message, now);
+            }
+            Recipients::AllPeers => self.links.send_to_all(&self.env, &self.replica, message, now),
+        }
+    }
+
+    /// Proposes or forwards all commands that are ready.
+    pub(super) fn dispatch(&mut self, now: Time) {
+        if !self.requests.begin_dispatch(deps!(self, requests), now) {
+            return;
+        }
+
+        let mut may_propose = self.env.leads
+            && !self.requests.awaits_quorum_backlog(deps!(self, requests), now)
+            && !self.log.holds_commands(&self.replica)
+            && !self.scheduler.holds_commands();
+        // This node's log may lack slots that a quorum has, if its directory was restored (H5).
+        while may_propose && self.history.is_verified() {
+            match self.requests.propose_all(deps!(self, requests), self.hosting.memory_bytes(), now)
+            {
+                Proposing::Done => break,
+                Proposing::NotLeader => self.env.leads = false,
+                Proposing::SendFirst => drop(self.drain(now)),
+            }
+            may_propose = self.env.leads && self.stop.is_none();
+        }
+        self.requests.end_dispatch(deps!(self, requests), self.history.is_verified(), now);
+    }
+
+    /// Publishes the gauges on every call, and the status once per heartbeat, since that takes a
+    /// lock and copies.
+    pub(super) fn publish(&mut self, now: Time) {
+        let meters = &self.env.shared.meters;
+        meters.requests_waiting.set(self.env.shared.waiting());
+        meters.requests_pending.set(self.requests.queue().pending());
+        meters.forwards_unanswered.set(self.requests.unanswered());
+
+        let slots = self.log.delivered().distance_from(self.env.shared.applied());
+        meters.apply_slots_waiting.set(slots as usize);
+
+        let interval = self.env.config.heartbeat_interval;
+        let is_fresh =
+            !self.env.has_status_changed.take() && now.since(self.timer.published_at) < interval;
+        if is_fresh && self.stop.is_none() {
+            return;
+        }
+
+        self.timer.published_at = now;
+        let status = self.replica.status();
+        let clock = self.clocks.check_clocks(&self.env, &self.replica);
+        self.env.shared.unapplied.forget_through(status.trimmed);
+        self.snapshots.clear_no_snapshots(&self.env, status.committed);
+        self.links.clear_unsendable(&self.env, status.trimmed);
+
+        let mut disagreeing = status.disagreeing.clone();
+        let repairing = status.repairing;
+        let memberships = self.replica.memberships();
+        let mut is_reconfigured = false;
+        let progress = self.gather_progress(&status, now);
+
+        let previous = self.env.shared.published(|published| {
+            published.at = now;
+            published.disk_space = self.log.disk_space();
+            published.clock = clock;
+            published.is_quiescent = self.hosting.is_quiescent();
+            published.progress = progress;
+            published.core = self.replica.counters();
+            published.transport = self.links.transport().counters();
+            published.snapshots = self.snapshots.status();
+            published.comparison =
+                self.comparisons.comparison_status(self.history.lowest_conflict(&self.replica));
+            let peers = self.replica.peers();
+            let releases = self.links.releases();
+            published.levels = releases.levels(peers);
+            published.has_peer_without_founding =
+                peers.iter().any(|peer| releases.omits(*peer, FOUNDING));
+            published.mismatches = self.links.peer_configs().mismatches(peers);
+
+            if published.membership != *self.replica.membership() {
+                published.membership.clone_from(self.replica.membership());
+            }
+
+            is_reconfigured = published.memberships != memberships;
+            published.memberships = memberships;
+            core::mem::replace(&mut published.status, status)
+        });
+        let replica = self.env.id;
+        log_repair(replica, previous.repairing, repairing);
+
+        disagreeing.retain(|known| !previous.disagreeing.contains(known));
+        for (peer, disagreement) in disagreeing {
+            tracing::warn!(replica = replica.number(), %peer, "ignoring {peer}: it {disagreement}");
+        }
+
+        // Notify watchers last, so that they find the change in the status.
+        self.env.shared.events.send_if_modified(|state| {
+            let modified = (state.leader, state.is_leader) != (self.env.leader, self.env.leads);
+            state.leader = self.env.leader;
+            state.is_leader = self.env.leads;
+            modified
+        });
+
+        let leadership = match self.env.leader {
+            Some(ballot) if self.env.leads => status::Leadership::Leads(ballot),
+            Some(ballot) => status::Leadership::Follows(ballot),
+            None => status::Leadership::Unknown,
+        };
+        let replace = |state: &mut _| core::mem::replace(state, leadership) != leadership;
+        if self.env.shared.leadership.send_if_modified(replace) || is_reconfigured {
+            self.env.shared.roles_changed.notify_one();
+        }
+    }
+
+    fn gather_progress(&mut self, status: &Status, now: Time) -> Progress {
+        let mut progress =
+            self.progress.measure_progress(&self.env, &self.replica, &self.links, status, now);
+        progress
+            .live_peers
+            .retain(|peer| !self.snapshots.is_stateless(&self.leadership, *peer, now));
+        progress.is_disk_stalled = self.log.disk().is_stalled();
+        progress.slowness = self.timing.slowness();
+        progress.overload = self.requests.queue().drain.overload(now);
+        progress.command_cost = self.requests.queue().drain.bottleneck(now);
+        progress.refusal = self.links.lasting_refusal(&self.replica, status, now);
+
+        let receiving = self.snapshots.receiving();
+        let is_peer_ahead = self
+            .leadership
+            .peers_beyond(self.env.shared.applied())
+            .any(|peer| status.connected_peers.contains(&peer));
+        progress.stall =
+            self.progress.measure_stall(&self.env, receiving.is_some(), is_peer_ahead, now);
+        let is_paused = self.comparisons.is_paused();
+        self.progress.log_catching_up(&self.env, &progress, receiving, is_paused, now);
+        progress
     }
 }

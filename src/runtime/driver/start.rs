@@ -1,48 +1,33 @@
-//! Builds a driver from a recovered replica.
+//! Builds a driver from a recovered replica, and has the methods that set it up before its first poll
+//! or let the simulator inspect it.
 
-use std::collections::{BTreeMap, VecDeque};
+use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
-use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot, Time};
-use paxos_core::port::{DiskSpace, Format, Transport};
+use paxos_core::ids::{Slot, Time};
+use paxos_core::port::{Format, Transport};
 use paxos_core::replica::Replica;
 use tokio::sync::mpsc;
 
 use crate::base::clock::Clock;
-use crate::equal_states::audit::Comparison;
-use crate::runtime::driver::approval::Approvals;
-use crate::runtime::driver::clock_watch::ClockWatch;
-use crate::runtime::driver::commit_delay::CommitDelay;
-use crate::runtime::driver::early_apply::EarlyApply;
-use crate::runtime::driver::handover::Handover;
-use crate::runtime::driver::heartbeats::Heartbeats;
-use crate::runtime::driver::inputs::Inbox;
-use crate::runtime::driver::log_pages::Pages;
-use crate::runtime::driver::peer_config::PeerConfigs;
-use crate::runtime::driver::progress::ProgressTracker;
-use crate::runtime::driver::reconfigure::Changes;
-use crate::runtime::driver::repair::Repair;
-use crate::runtime::driver::snapshot_state::{SnapshotInit, Snapshots};
-use crate::runtime::driver::snapshot_turns::Turns;
-use crate::runtime::driver::timing::Timing;
-use crate::runtime::driver::transfer::Transfers;
-use crate::runtime::driver::upgrade::Releases;
-use crate::runtime::driver::{Driver, Intake, Stage, Timer};
+use crate::equal_states::audit::Budget;
+use crate::runtime::driver::inputs::Intake;
+use crate::runtime::driver::snapshots::SnapshotInit;
+use crate::runtime::driver::timers::Timer;
+use crate::runtime::driver::{
+    Approvals, Changes, ClockWatch, Comparisons, Driver, Env, Hosting, Leadership, Links, Log,
+    ProgressTracker, Requests, Scheduler, Snapshots, Timing,
+};
 use crate::runtime::history::HistoryCheck;
 use crate::runtime::mailbox::{ApplySender, Source, WorkerEvent};
-use crate::runtime::pipeline::failover::Failover;
-use crate::runtime::pipeline::forward::{Forwarder, ReplayWindow};
-use crate::runtime::pipeline::queue::Queue;
 use crate::runtime::pipeline::queue::Request;
-use crate::runtime::pipeline::quorum_reads::QuorumReads;
-use crate::runtime::pipeline::reads::Reads;
-use crate::runtime::pipeline::session::OwnSession;
 use crate::runtime::shared::Shared;
-use crate::runtime::wire::backlog::Backlog;
-use crate::runtime::wire::frame::PeerConfig;
-use crate::runtime::worker::journal::{Journal, WriteTracker};
+use crate::runtime::switch::GroupLink;
+use crate::runtime::worker::journal::Journal;
+use crate::runtime::worker::recorder::Recorder;
 use crate::types::options::NodeOptions;
+use crate::types::options::timeouts::Fixed;
 
 /// Everything that a driver takes ownership of.
 pub(crate) struct DriverParts {
@@ -67,106 +52,119 @@ impl Driver {
     /// Builds the driver and starts its transport.
     pub(crate) fn new(parts: DriverParts, now: Time) -> Self {
         let DriverParts { format, replica, history, snapshot_slot, config, options, .. } = parts;
-        let DriverParts { clock, shared, mut transport, journal, mut snapshots, .. } = parts;
+        let DriverParts { clock, shared, transport, journal, mut snapshots, .. } = parts;
         let incarnation = replica.incarnation();
-        let election_timeout = config.election_timeout;
-        let own_config = PeerConfig::of(&config, &options, transport.frame_bytes_max());
-
-        Self {
-            id: format.replica,
-            group: format.group,
+        let env = Env::new(
+            format.replica,
+            format.group,
             incarnation,
-            client_id_of: client_id,
-            changes: open_links(&mut *transport, &replica, &format, &mut snapshots),
-            queue: new_queue(client_id(format.replica, incarnation), &config, &options, &shared),
-            approvals: Approvals::new(incarnation, now),
-            scheduler: super::Scheduler::default(),
-            deadlines: super::deadlines::Deadlines::default(),
-            reads: Reads::new(election_timeout),
-            quorum_reads: QuorumReads::new(),
-            forwarder: Forwarder::new(options.forwards_max),
-            failover: Failover::new(election_timeout),
-            snapshots: Snapshots::new(snapshots, &options, election_timeout, now),
-            peer_configs: PeerConfigs::new(own_config),
-            backlog: Backlog::new(backlog_bytes_max(&config)),
-            in_transit: BTreeMap::new(),
-            unsendable: None,
-            commit_delay: CommitDelay::default(),
-            snapshot_requests: Vec::new(),
-            timing: Timing::new(&config, &options),
-            refusal: None,
             config,
             options,
-            random: clock.seed() | 1, // Xorshift never leaves zero.
-            transport,
-            journal,
-            requests: Inbox::new(parts.requests, &shared),
-            worker_events: Inbox::new(parts.worker_events, &shared),
-            apply_tx: parts.apply_tx,
-            replay_window: ReplayWindow::default(),
-            incarnations: BTreeMap::new(),
-            heartbeats: Heartbeats::default(),
-            progress: ProgressTracker::default(),
-            leader: None,
-            leads: false,
-            transfers: Transfers::default(),
-            handover: Handover::default(),
-            pages: Pages::default(),
-            comparison: Comparison::default(),
-            outvoted: None,
-            records: None,
-            repair: Repair::default(),
-            skipping: super::skips::Skipping::default(),
-            history,
-            releases: Releases::default(),
-            disk: WriteTracker::default(),
-            disk_space: DiskSpace::Ample,
-            early: EarlyApply::default(),
-            stop: None,
-            rounds: VecDeque::new(),
-            intake: Intake::new(snapshot_slot),
-            timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
-            stage: Stage::Act,
-            hosted: None,
-            main_link: None,
-            turns: Turns::default(),
-            clock_watch: ClockWatch::new(&replica, &shared, now),
             shared,
-            clock,
+            parts.apply_tx,
+        );
+        let Env { config, options, shared, .. } = &env;
+
+        let mut links = Links::new(transport, config, options);
+        let membership = Changes::begin(&replica, &format, links.transport_mut());
+        links.transport_mut().start(env.incarnation);
+        snapshots.frame_bytes_max = links.transport().frame_bytes_max();
+
+        Self {
+            links,
+            log: Log::new(journal, snapshot_slot),
+            intake: Intake::new(parts.requests, parts.worker_events, shared),
+            timing: Timing::new(config, options),
+            clocks: ClockWatch::new(&replica, shared, now),
+            history,
+            progress: ProgressTracker::default(),
+            approvals: Approvals::new(env.incarnation, now),
+            scheduler: Scheduler::default(),
+            requests: Requests::new(&env),
+            leadership: Leadership::default(),
+            membership,
+            snapshots: Snapshots::new(snapshots, options, config.election_timeout, now),
+            comparisons: Comparisons::default(),
+            hosting: Hosting::default(),
+            timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
+            stop: None,
             replica,
+            env,
         }
+    }
+
+    /// Makes this the driver of a host's main group, which keeps its own heartbeats and timers.
+    pub(crate) fn attach_as_main(&mut self, link: GroupLink) {
+        self.env.link = Some(Arc::new(link));
+    }
+
+    /// Makes this the driver of any other group on a host.
+    pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
+        let link = Arc::new(link);
+        self.hosting = Hosting::on_host(Arc::clone(&link));
+        self.leadership.set_balancing(balances_leaders);
+        self.env.link = Some(link);
+        self.env.is_hosted = true;
+    }
+
+    pub(crate) fn set_commit_delay(&mut self, limit: Duration) {
+        self.links.limit_commit_delay(limit);
+    }
+
+    pub(crate) fn fix_timeouts(&mut self, fixed: Fixed) {
+        self.timing.keep_fixed(&self.env, fixed);
+    }
+
+    pub(crate) fn enable_early_apply(&mut self) {
+        self.log.allow_early_apply();
+    }
+
+    pub(crate) fn enable_records(&mut self, recorder: Arc<Recorder>, budget: Budget) {
+        self.snapshots.schedule_records(&self.env, recorder, budget);
     }
 }
 
-fn new_queue(client: ClientId, config: &Config, options: &NodeOptions, shared: &Shared) -> Queue {
-    let session =
-        OwnSession::new(client, options.session_ttl, config.election_timeout, &shared.numbering);
-    Queue::new(client, config.batch_bytes_max, session, Arc::clone(&shared.admission))
-}
+#[cfg(feature = "sim")]
+impl Driver {
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.replica
+    }
 
-/// Returns the limit on the bytes held for one lane. It is above all that flow control lets a leader
-/// have outstanding for a peer, with framing and retransmissions.
-fn backlog_bytes_max(config: &Config) -> usize {
-    config.window_bytes_max.saturating_add(config.message_bytes_max()).saturating_mul(2)
-}
+    pub(crate) fn campaign_now(&mut self) {
+        self.replica.campaign_now(self.env.shared.clock.now());
+    }
 
-/// Starts the transport with links to all members, and records its frame size for snapshot chunks.
-fn open_links(
-    transport: &mut dyn Transport,
-    replica: &Replica,
-    format: &Format,
-    snapshots: &mut SnapshotInit,
-) -> Changes {
-    let changes = Changes::begin(replica, format, transport);
-    transport.start(replica.incarnation());
-    snapshots.frame_bytes_max = transport.frame_bytes_max();
-    changes
-}
+    /// Redirects the messages for the apply task to `tap`, and returns the original sender.
+    pub(crate) fn tap_applier(&mut self, tap: ApplySender) -> ApplySender {
+        core::mem::replace(&mut self.env.apply_tx, tap)
+    }
 
-/// Returns the client id of a node's incarnation: the replica id, the nonce that tells copies of a
-/// directory apart, and the low half of the boot counter.
-pub(crate) fn client_id(replica: ReplicaId, incarnation: Incarnation) -> ClientId {
-    let replica = u64::from(replica.number()) << 48;
-    let nonce = u64::from(incarnation.nonce()) << 16;
-    ClientId::new(replica | nonce | u64::from(incarnation.boot() & 0xffff))
+    /// Returns the last slot delivered to the apply task.
+    pub(crate) fn delivered(&self) -> Slot {
+        self.log.delivered()
+    }
+
+    /// Returns the lowest slot that this node proposed and still counts as in flight.
+    pub(crate) fn oldest_in_flight(&self) -> Option<Slot> {
+        self.requests.oldest_in_flight()
+    }
+
+    /// Returns whether no command or read is queued or forwarded.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.requests.has_queued_requests()
+            && self.requests.queue().forwarded_bytes() == 0
+            && self.requests.unanswered() == 0
+    }
+
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.hosting.is_quiescent()
+    }
+
+    pub(crate) fn distrusts(
+        &self,
+        from: paxos_core::ids::ReplicaId,
+        message: &paxos_core::message::Message,
+    ) -> bool {
+        self.history.distrusts_message(&self.links, from, message)
+    }
 }

@@ -6,18 +6,14 @@
 //! - A node stops claiming leadership as soon as its driver has ended.
 //! - Every wait is bounded: a stuck device or state machine cannot keep a program from ending.
 
-use core::future::poll_fn;
 use core::time::Duration;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::FutureExt;
 use futures::future::join_all;
 use paxos_core::ids::ReplicaId;
 use paxos_core::message::Connectivity;
-use paxos_core::output::Halt;
-use paxos_core::output::Role;
+use paxos_core::output::{Halt, Role};
 use paxos_core::port::Released;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -28,7 +24,7 @@ use crate::runtime::driver::Driver;
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::status::Leadership;
 use crate::runtime::worker::recorder::Recorder;
-use crate::types::error::{StopReason, panic_message};
+use crate::types::error::StopReason;
 
 /// How long each part of a stopped node is waited for.
 pub(crate) const END_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,27 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 type Thread = (&'static str, oneshot::Receiver<()>);
 
 /// The reason why a driver ended, and the release of its transport unless it panicked.
-type Ended = (StopReason, Option<Released>);
-
-impl Driver {
-    /// Runs the driver to its end, and catches its panics.
-    pub(crate) fn run(self) -> impl Future<Output = Ended> {
-        // A future would reserve room for the driver once for each move.
-        let mut driver = Box::new(self);
-        // Dropping the driver closes its queues, which ends the other parts.
-        let driving = async move {
-            let reason = poll_fn(|cx| driver.poll_run(cx)).await;
-            let released = driver.transport.release();
-            drop(driver);
-            (reason, Some(released))
-        };
-
-        AssertUnwindSafe(driving).catch_unwind().map(|ended| {
-            ended
-                .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None))
-        })
-    }
-}
+pub(super) type Ended = (StopReason, Option<Released>);
 
 /// Publishes the end of a node when dropped.
 pub(crate) struct Supervisor {

@@ -363,7 +363,8 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
         let slot = meta.slot;
         let older = stored.iter().rfind(|older| (trimmed..slot).contains(&older.slot));
         let is_shallow = store.load_shallow(&meta).map_err(StartError::Storage)?.is_some();
-        // Rule N10.
+        // A shallow snapshot holds no state, so starting from it would skip the slots that the
+        // state machine lacks (N10).
         if is_shallow && included < slot {
             if let Some((slot, why)) = first_failure.take_if(|_| older.is_none()) {
                 return Err(StartError::Restore { slot, trimmed, why });

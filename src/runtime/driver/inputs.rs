@@ -451,6 +451,8 @@ impl Driver {
                 // Every step asks for the permits that it needs.
                 WorkerEvent::PermitDue => {}
                 WorkerEvent::Failed(reason) => {
+                    // No later event may be handled: a proof would release a vote after the storage
+                    // has failed.
                     self.stop = Some(reason);
                     break;
                 }

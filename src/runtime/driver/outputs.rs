@@ -70,6 +70,8 @@ impl Driver {
                     if self.intake.worker_events.is_empty() {
                         break;
                     }
+                    // A journal that never blocks has answered already, and nothing would wake the
+                    // driver for that.
                     self.on_worker_events(now);
                 }
             }
@@ -109,6 +111,8 @@ impl Driver {
         self.links.forget_in_transit();
         self.env.leads = leads;
         self.env.leader = leader;
+        // The new leader may run on an old copy of its directory, so the histories are compared
+        // again (H5).
         self.history.restart(self.replica.committed());
 
         let role = self.replica.role();

@@ -178,6 +178,8 @@ impl Driver {
                 let is_drained = is_idle
                     && knows_answered
                     && !self.leadership.is_handoff_pending(&self.env, &self.replica, now);
+                // The deadline comes last and alone, so that a disk that hangs cannot keep the node
+                // from stopping.
                 if (is_drained && self.persist_committed_slot(now)) || now >= close_by {
                     self.stop.get_or_insert(StopReason::Shutdown);
                 }

@@ -189,7 +189,8 @@ impl Meeting<'_> {
         })
     }
 
-    /// Rule J15.
+    /// Decides between two clusters that no order relates. Only one that claims the other may stop,
+    /// so a stranger cannot stop a cluster (J15).
     fn without_order(&self) -> Verdict {
         let Self { own, other, .. } = *self;
         let were_empty = [own, other].iter().all(|side| side.node.source() == Source::Empty);

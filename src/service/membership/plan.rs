@@ -116,7 +116,8 @@ impl Planner {
             |node: &Description| matches!(node.standing, Standing::Empty { has_waited: false, .. });
         match self.propose(round) {
             Ok(_) if answers(round).any(|(_, node)| is_new(node)) => Step::Delay,
-            // Rule J1.
+            // One round is not enough: a peer may have joined a cluster, or been replaced, since it
+            // answered (J1).
             Ok(format) if proposed.as_ref() == Some(&format) => Step::Format(format),
             Ok(format) => {
                 self.proposed = Some(format);
@@ -250,7 +251,8 @@ impl Planner {
             );
         }
         let membership = &newest.membership;
-        // Rule J3.
+        // The cluster already counts this key as a member, and joining would add it a second time
+        // (J3).
         if let Some(own) = membership.members().find(|member| member.keys.contains(&self.key)) {
             let cluster = newest.cluster;
             let group = GroupId::default();

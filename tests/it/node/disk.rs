@@ -329,7 +329,7 @@ async fn full_or_stalled_disk_makes_a_follower_unready_and_the_others_needed() {
     until("the recovery", || are_healthy() && other.probes().report().can_stop).await;
 }
 
-/// Rule D8.
+/// A crash must find no snapshot or stream of a slot that the log lacks (D8).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_in_memory_answers_before_its_fsync_but_stores_nothing_ahead_of_it() {
     const WINDOW: u32 = 8;

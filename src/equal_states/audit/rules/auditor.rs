@@ -379,7 +379,8 @@ impl Auditor {
 
         // The replica that was left out may hold the state that a diverged one has lost to.
         let needs_all = is_partial && reports.values().any(|report| report.is_diverged);
-        // Rule H10.
+        // A quick digest may differ only by the order of a hash map, so it makes no replica lose
+        // (H10).
         if needs_all || !verdict.losers.is_empty() && depth == Depth::Quick {
             self.step = Step::Scheduled(Depth::Thorough, now);
             return;

@@ -249,6 +249,7 @@ impl Approvals {
         {
             let payload = commands(request).expect("only commands are held");
             match self.judge_held(deps, checker, payload, question, now) {
+                // Only the first may leave, or a client's commands could overtake each other.
                 Verdict::Pass if index == 0 => {
                     passed.extend(queue.pop_front().map(|held| held.request));
                 }
@@ -373,6 +374,8 @@ impl Approvals {
         let is_same_release = |response: &Response| matches!(response, Response::Approved(id) if *id == checker.release);
         let mut approvers = Self::peers_where(deps, question, is_same_release);
         if let Some(earlier) = &self.approvers {
+            // The remembered shapes pass unasked, so a member counts only if it has approved all of
+            // them.
             approvers.retain(|peer| earlier.contains(peer));
         }
 

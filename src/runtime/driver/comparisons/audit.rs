@@ -114,6 +114,7 @@ impl Comparisons {
         if let Some(proposal) = proposal.filter(|_| is_history_verified)
             && let Some(slot) = Self::propose_markers(deps, &proposal, &proposal.actions, now)
         {
+            // Markers without a check begin one, and the others carry its verdict.
             if proposal.check > Slot::ZERO {
                 verdict = Some(Verdict::new(deps.env.leader, &proposal.asked, &proposal.actions));
             } else {

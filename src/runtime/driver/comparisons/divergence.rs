@@ -151,6 +151,7 @@ impl Comparisons {
                     return Some(reason);
                 }
 
+                // An audit can repair the state, which a stop would prevent.
                 self.outvoted.get_or_insert_with(|| Box::new((slot, reason)));
                 if !deps.env.shared.is_diverged() {
                     self.request_check(deps);

@@ -207,6 +207,7 @@ impl Comparisons {
     /// Unlike a command, an entry does not wait for rule H5, whose check may wait for the entry.
     fn propose_entry(&mut self, deps: &mut Deps<'_>, rules: &mut Skips, now: Time) {
         let is_open = |(ballot, slot)| Some(ballot) == deps.env.leader && slot > rules.last_read();
+        // A replay has not read the entries in the log yet, and would propose them again.
         let is_replaying = rules.last_read() < deps.env.shared.committed_at_start;
         if deps.replica.next_slot().is_none()
             || self.skipping.proposed.is_some_and(is_open)

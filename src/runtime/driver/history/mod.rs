@@ -63,6 +63,8 @@ impl HistoryCheck {
             if is_old(leader) || supports(leader) && self.has_verified(leader) {
                 return true;
             }
+            // Followers that agree with each other must not serve beside a leader whose history
+            // differs.
             if self.conflicts(&[leader]).next().is_some() {
                 return false;
             }

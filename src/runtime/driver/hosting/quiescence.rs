@@ -50,6 +50,8 @@ impl Hosting {
 
         let was_quiescent = core::mem::take(&mut hosted.is_quiescent);
         let is_stale = now.since(hosted.synced_at) >= deps.env.config.heartbeat_interval / 2;
+        // The timers have not run, and the replica would take that silence for the failure of its
+        // peers.
         if was_quiescent || was_slowed {
             deps.replica.resume(now);
         }

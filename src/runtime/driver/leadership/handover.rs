@@ -204,6 +204,8 @@ impl Leadership {
         let handover = &mut self.handover;
         let has_moved = handover.nearer.is_empty() != nearer.is_empty();
         handover.nearer = nearer;
+        // A new leader waits before it moves on, or two voters with outdated measurements could
+        // pass leadership back and forth.
         if observed.leads && !earlier.leads {
             let pause = deps.timing.configured().election_timeout * PAUSE_TIMEOUTS;
             handover.moves.start_over_if_calm(pause, now);

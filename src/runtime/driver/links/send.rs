@@ -144,6 +144,8 @@ impl Links {
                 Delivery::Full
             }
         };
+        // The frame was dropped. If it counted as on its way, its retransmission would be held back
+        // too.
         if let Some(slots) = slots_in(message).filter(|_| delivery != Delivery::Sent)
             && let Some(in_transit) = self.in_transit.get_mut(&to)
         {

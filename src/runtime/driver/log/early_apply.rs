@@ -56,6 +56,8 @@ impl Log {
         values: &mut Vec<(Slot, Value)>,
     ) {
         let early = &mut self.early;
+        // A crash would leave a state on disk ahead of the log, so only a state in memory may run
+        // ahead (D8).
         if !early.is_enabled || !env.leads {
             return;
         }

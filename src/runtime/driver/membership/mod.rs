@@ -107,6 +107,8 @@ impl Changes {
     ) {
         let ReconfigureRequest { change, based_on, answer } = request;
         let newest = deps.replica.membership();
+        // The caller chose this change for another membership. Applied to this one, it could remove
+        // the wrong voter.
         if based_on.is_some_and(|epoch| epoch != newest.epoch()) {
             return reply(answer, Err(ReconfigureError::Superseded));
         }
@@ -174,6 +176,8 @@ impl Changes {
         };
 
         let mut added = next.members().map(|member| member.id).filter(|id| !current.contains(*id));
+        // If the former member returned, two disks would vote under one id, and each would miss the
+        // other's promises.
         if let Some(id) = added.find(was_used) {
             let retired = Refused::Change(ChangeError::Retired(id));
             return Verdict::Refuse(ReconfigureError::Refused(retired));
@@ -245,6 +249,8 @@ impl Changes {
                 Some(changed) if epochs.0 >= wanted && changed.from <= committed.next() => {
                     reply(change.answer, Ok(changed));
                 }
+                // The replica has forgotten that epoch, so a failure could be reported for a change
+                // that took effect.
                 None if epochs.1 > wanted && found.is_none() => {
                     reply(change.answer, Err(ReconfigureError::Unknown));
                 }

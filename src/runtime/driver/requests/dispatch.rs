@@ -70,6 +70,7 @@ impl Requests {
     ) {
         if !deps.env.leads {
             self.refuse_forwarded(deps.env, deps.links, Refusal::NotLeader);
+            // The results would come from a state that may differ from the cluster's (H5).
             if is_history_verified {
                 self.forward_all(deps, now);
             }
@@ -132,6 +133,8 @@ impl Requests {
                     self.report_slot(deps.env, proposal.numbers, proposed.slot, proposed.ballot);
 
                     for forwarded in proposal.forwards {
+                        // With this vote the follower may commit by itself, and answer its client
+                        // half a round trip sooner (L7).
                         deps.replica.share_vote(slot, forwarded.from);
                         let taken = HostFrame::Taken {
                             origin: forwarded.origin,
@@ -379,6 +382,8 @@ impl Requests {
         deps.env.shared.meters.forwards_refused.add(1);
         let attempts = forwarded_batch.attempts + 1;
         let deadline = forwarded_batch.deadline;
+        // A refused batch is certainly not in the log. If it still counted as sent, the next change
+        // of leader would report its commands as unknown.
         deps.env.apply_tx.send(ApplyMsg::SentTo(forwarded_batch.numbers, None));
 
         let mut proposal = PendingBatch::returned(
@@ -448,6 +453,7 @@ impl Requests {
 
     /// Rejects the local commands in a batch.
     fn fail(&mut self, env: &Env, proposal: PendingBatch, reason: Rejection) {
+        // No caller waits for the opening of a session, but the commands behind it would wait forever.
         if self.queue.is_opening(&proposal) {
             return self.fail_opening(env, &reason);
         }

@@ -162,6 +162,8 @@ impl Requests {
         }
 
         if !leads {
+            // This node may never see its proposals committed. Left in flight, they would hold back
+            // the batches of its next leadership.
             self.rounds.clear();
             self.queue.forget_peers();
             let peer_reads = self.reads.lost(ReadTicket::MAX);

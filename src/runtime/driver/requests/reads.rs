@@ -50,6 +50,7 @@ impl Requests {
         refuses_reads: impl Fn() -> bool,
         now: Time,
     ) {
+        // A second cluster claims to be this one, so an answer could contradict that cluster's.
         if env.shared.is_suspended.load(Ordering::Relaxed) {
             for request in requests.drain(..) {
                 let (_, waiting) = request.into_waiting();
@@ -133,6 +134,8 @@ impl Requests {
         if let Some((leader, sequence)) = self.reads.take_overdue(now) {
             self.ask_for_read_index(deps, leader, sequence, now);
         }
+        // A node that runs on an old copy of its directory could answer without writes that were
+        // acknowledged (H5).
         if !history.is_verified() {
             return;
         }
@@ -195,6 +198,8 @@ impl Requests {
     ) {
         deps.links.on_peer_request(now);
 
+        // The committed slot would not do as the index: a leader that was deposed does not know it
+        // yet, and misses its successor's writes.
         match deps.replica.read(now) {
             Ok(ticket) => {
                 deps.env.trace(now, || Event::ReadAsked { ticket: ticket.number() });

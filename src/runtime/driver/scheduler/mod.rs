@@ -319,6 +319,8 @@ impl Scheduler {
         }
         let until = now.after(deps.env.config.election_timeout * HOLD_TIMEOUTS);
         let until = self.hold.get_or_insert(Hold { until, timer: None }).until;
+        // A timer that cannot be proposed, as when a member does not answer, must not block all
+        // other commands.
         if now >= until {
             self.next_timer_at = now.after(deps.env.config.election_timeout);
             self.wake_by(self.next_timer_at);

@@ -53,6 +53,8 @@ impl Snapshots {
             && (self.is_due(applied, &env.options, now)
                 || applied >= self.included && self.has_shrunk(&env.shared.state_size, now));
         let is_interim = !is_requested && !is_due && self.is_interim_due(env, applied, now);
+        // The snapshot would keep a replay that differs from what this node has served, and the log
+        // that shows the difference would be trimmed (H15).
         let is_due = (is_due || is_interim) && env.shared.replay_objection().is_none();
         if !(is_requested || is_due && self.has_snapshot_turn(env, links, now)) {
             return;

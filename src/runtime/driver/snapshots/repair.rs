@@ -82,6 +82,8 @@ impl Snapshots {
         peer_timeout: Duration,
         now: Time,
     ) {
+        // A copy that the state machine has begun to take cannot be undone, so the repair must not
+        // race with it.
         if self.incoming.is_active() || !self.receiver.cancel() {
             return;
         }

@@ -81,6 +81,7 @@ impl Snapshots {
         frame: SnapshotFrame,
         now: Time,
     ) -> Option<SnapshotFrame> {
+        // A peer that read on would install a state that has lost an audit (H12).
         let known = if deps.env.shared.withholds_copies() { &[] } else { &self.known[..] };
         match frame {
             SnapshotFrame::Ask { above, wanted } => {
@@ -146,6 +147,8 @@ impl Snapshots {
         let is_restorable = self.is_restorable(&meta);
         let is_acceptable = |meta: &SnapshotMeta| match deps.replica.accepts_snapshot(meta) {
             Ok(()) => is_restorable,
+            // The replica has these slots, but the state that it built from them is what must be
+            // replaced.
             Err(InstallError::Old { .. })
                 if repair_above.is_some_and(|above| meta.slot > above) =>
             {

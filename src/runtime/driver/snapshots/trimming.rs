@@ -51,6 +51,7 @@ impl Snapshots {
         };
         self.senders.forget_silent(now);
 
+        // Removing an image that a peer is reading would restart its download, perhaps forever.
         let below = self.senders.lowest().map_or(needed, |slot| slot.min(needed));
         let shallow = self.shallow.take_if(|meta| meta.slot < below);
         let spared = newest.and_then(|slot| self.spared(slot));

@@ -244,7 +244,8 @@ impl<M: StateMachine> Applier<M> {
     /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
     pub(super) async fn answer_reads(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        // Rules H15, H18 and N13.
+        // An answer could be wrong: the replay has not reproduced the record yet (H15), no peer has
+        // compared the tables (H18), or a copy is half written (N13).
         if slot < self.recorded_slot || self.holds_reads() || self.inbox.shared.is_incomplete() {
             return Ok(());
         }

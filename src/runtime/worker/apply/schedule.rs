@@ -226,7 +226,7 @@ impl<M: StateMachine> Applier<M> {
         self.note_state_change(slot);
         self.note_clock(clock);
 
-        // Rule X6.
+        // The commands may have read damaged data, so the slot must not count as applied (X6).
         if self.inbox.shared.is_damaged() {
             return Err(StopReason::Apply { slot, what: "its files are damaged".to_owned() });
         }

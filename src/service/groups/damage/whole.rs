@@ -28,7 +28,8 @@ impl LocalReplica<'_> {
         }
     }
 
-    /// Rule X7.
+    /// Returns whether a peer has read back a later state. Until then, the damaged one may be the
+    /// last copy (X7).
     async fn has_intact_source(&self) -> bool {
         // A peer of an earlier release does not verify on request, but sends a staged image.
         let newest = self.node.status().snapshots.last;

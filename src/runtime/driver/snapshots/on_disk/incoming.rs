@@ -232,6 +232,8 @@ impl Snapshots {
         meta: SnapshotMeta,
         now: Time,
     ) {
+        // A copy that was made for an earlier list of holdings would leave out data that this
+        // replica no longer has.
         if meta.digest != self.copy_token(deps.env) || !self.receiver.is_asking(from) {
             return;
         }

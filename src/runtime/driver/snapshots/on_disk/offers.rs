@@ -55,6 +55,8 @@ impl Snapshots {
 
         let slot = offer.as_ref().map_or(deps.log.reported(), |meta| meta.slot);
         let keeps_holdings = !holdings.is_empty();
+        // The receiver overwrites its state. If this node then failed, a cluster with too few other
+        // copies would lose data (N15).
         if Slot::ZERO < discards
             && discards < slot
             && !self.may_discard(deps, from, discards, keeps_holdings, now)

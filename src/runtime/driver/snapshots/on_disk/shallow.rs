@@ -16,6 +16,7 @@ use crate::types::error::MakeSnapshotError;
 impl Snapshots {
     /// Begins a shallow snapshot if one was requested or is due.
     pub(in super::super) fn sync_if_due(&mut self, deps: &Deps<'_>, now: Time) {
+        // A sync during a copy would record a slot that the half-written state does not hold (N13).
         if self.is_replacing_state(deps.env) {
             return;
         }

@@ -9,16 +9,15 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
+use paxos_core::ids::{ReplicaId, RequestNumber, SessionId, Slot};
 use paxos_core::trace::Digest;
 use paxos_core::value::{Batch, Command, CommandKind};
 
-/// The client of steps and of the commands of timers. No node has this id.
-pub(crate) const SCHEDULER: ClientId = ClientId::new(u64::MAX - 1);
-/// The upper bits of the session id, which no remote client may use.
-const PREFIX: u128 = 0xffff_8000 << 96;
+pub(crate) use super::ids::SCHEDULER;
+use super::ids::STEP_PREFIX;
+
 /// The session of the marker at which members compare their results. It is no step.
-const COMPARISON: SessionId = SessionId::new(PREFIX | 1 << 48);
+const COMPARISON: SessionId = SessionId::new(STEP_PREFIX | 1 << 48);
 
 /// The bits of a [`Build`] below those of its platform.
 const PROGRAM_BITS: u32 = 28;
@@ -205,7 +204,8 @@ pub(crate) fn is_comparison(batch: &Batch) -> bool {
 
 /// Returns a step's command. It must be the only one of its batch.
 pub(crate) fn encode(step: MigrationStep, slot: Slot) -> Command {
-    let session = SessionId::new(PREFIX | u128::from(step.build.0) << 16 | u128::from(step.rows));
+    let session =
+        SessionId::new(STEP_PREFIX | u128::from(step.build.0) << 16 | u128::from(step.rows));
     closing(session, slot)
 }
 
@@ -216,13 +216,15 @@ pub(crate) fn decode(batch: &Batch) -> Option<MigrationStep> {
     else {
         return None;
     };
-    let bits = session.bits() ^ PREFIX;
+    let bits = session.bits() ^ STEP_PREFIX;
     Some(MigrationStep { rows: bits as u16, build: Build(u32::try_from(bits >> 16).ok()?) })
 }
 
 #[cfg(test)]
 mod tests {
     use paxos_core::ids::LogClock;
+
+    use paxos_core::ids::ClientId;
 
     use super::*;
 

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only for apps"))]
 pub(crate) mod audit_dir;
 pub(crate) mod copies;
+pub(crate) mod ids;
 pub(crate) mod migration_step;
 #[cfg_attr(not(feature = "tables"), allow(dead_code, reason = "only for tables"))]
 pub(crate) mod skips;

@@ -10,6 +10,7 @@ use paxos_env::fs::File;
 
 use super::{Note, Progress};
 use crate::equal_states::audit_dir::{AuditDir, Durability};
+use crate::equal_states::ids::NodeClient;
 
 const NAME: &str = "applied";
 const VERSION: u64 = 1;
@@ -24,12 +25,6 @@ const UNKNOWN_BOOT: u64 = 0;
 fn machine_boot() -> u64 {
     let hash = |id: String| 1 << 32 | u64::from(crc32c::crc32c(id.as_bytes()));
     paxos_env::names::boot_id().map_or(UNKNOWN_BOOT, hash)
-}
-
-/// Returns an incarnation's client id without the part that is drawn at each start. That leaves the
-/// member, its directory and the number of its starts.
-fn start_number(client: u64) -> u64 {
-    client & !(0xffff << 16)
 }
 
 fn encode(start: u64, boot: u64, note: Note) -> [u8; BYTES] {
@@ -87,11 +82,12 @@ impl NoteFile {
     pub(super) fn read(dir: &AuditDir, client: u64) -> Option<(Note, bool)> {
         let (start, boot, note) = decode(&paxos_env::fs::read(dir.path().join(NAME)).ok()?)?;
         let is_current = boot == CLOSED || boot != UNKNOWN_BOOT && boot == machine_boot();
-        (start.checked_add(1) == Some(start_number(client))).then_some((note, is_current))
+        (start.checked_add(1) == Some(NodeClient(client).start_number()))
+            .then_some((note, is_current))
     }
 
     pub(super) fn create(dir: &AuditDir, client: u64, note: Note) -> io::Result<Self> {
-        let start = start_number(client);
+        let start = NodeClient(client).start_number();
         let boot = machine_boot();
         let open = || File::options().write(true).open(dir.path().join(NAME));
 

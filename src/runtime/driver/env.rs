@@ -15,6 +15,7 @@ use paxos_core::trace::{Event, Packet};
 use crate::base::clock::Clock;
 use crate::equal_states::audit::{Audit, Standing, Subject};
 use crate::equal_states::copies::Claim;
+use crate::equal_states::ids::NodeClient;
 use crate::runtime::mailbox::ApplySender;
 use crate::runtime::shared::Shared;
 use crate::runtime::switch::GroupLink;
@@ -137,12 +138,8 @@ impl Env {
     }
 }
 
-/// Returns the client id of a node's incarnation: the replica id, the nonce that tells copies of a
-/// directory apart, and the low half of the boot counter.
 pub(crate) fn client_id(replica: ReplicaId, incarnation: Incarnation) -> ClientId {
-    let replica = u64::from(replica.number()) << 48;
-    let nonce = u64::from(incarnation.nonce()) << 16;
-    ClientId::new(replica | nonce | u64::from(incarnation.boot() & 0xffff))
+    ClientId::new(NodeClient::new(replica, incarnation).0)
 }
 
 pub(super) fn packet(message: &Message) -> Packet {

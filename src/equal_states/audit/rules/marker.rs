@@ -8,10 +8,8 @@ use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
 use paxos_core::value::{Batch, Command, CommandKind};
 
 use super::{Depth, Subject};
+use crate::equal_states::ids::{MARKER_CLIENT, MARKER_PREFIX};
 
-const CLIENT: ClientId = ClientId::new(u64::MAX);
-/// The upper bits of the session id, which no remote client may use.
-const PREFIX: u16 = u16::MAX;
 const NO_FIELD: u16 = u16::MAX;
 /// Set in the action's code for tables. Those of release 0.1.4 stop at a marker that they can read.
 const TABLES: u16 = 1 << 8;
@@ -88,27 +86,27 @@ impl Marker {
             Action::Refuse => (11, None, 0),
         };
         let code = if self.subject == Subject::Tables { code | TABLES } else { code };
-        let words = [PREFIX, code, field.unwrap_or(NO_FIELD), source];
+        let words = [MARKER_PREFIX, code, field.unwrap_or(NO_FIELD), source];
         let high = words.into_iter().fold(0, |high, word| high << 16 | u128::from(word));
         let session = SessionId::new(high << 64 | u128::from(self.to.number()));
 
         let request = RequestNumber::new(self.check.number());
         Command {
             kind: CommandKind::CloseSession { session },
-            ..Command::apply(CLIENT, request, Bytes::new())
+            ..Command::apply(MARKER_CLIENT, request, Bytes::new())
         }
     }
 
     /// Returns whether `batch` consists of markers.
     pub(crate) fn fills(batch: &Batch) -> bool {
-        batch.commands().first().is_some_and(|command| command.client == CLIENT)
+        batch.commands().first().is_some_and(|command| command.client == MARKER_CLIENT)
     }
 
     pub(crate) fn decode(command: &Command) -> Option<Self> {
         let CommandKind::CloseSession { session } = command.kind else { return None };
         let [prefix, code, field, source] =
             [112, 96, 80, 64].map(|shift| (session.bits() >> shift) as u16);
-        if command.client != CLIENT || prefix != PREFIX {
+        if command.client != MARKER_CLIENT || prefix != MARKER_PREFIX {
             return None;
         }
 

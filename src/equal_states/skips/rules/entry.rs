@@ -3,31 +3,23 @@
 //! Like an audit's markers, they close sessions that never existed, so earlier releases ignore them.
 
 use bytes::Bytes;
-use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
+use paxos_core::ids::{ReplicaId, RequestNumber, SessionId, Slot};
 use paxos_core::value::{Command, CommandKind, Value};
 use serde::{Deserialize, Serialize};
 
-/// No node has this id.
-const CLIENT: ClientId = ClientId::new(u64::MAX - 2);
-/// The upper halves of the session ids, which no remote client may use.
-const BUILDS: u64 = 0xffff_9000 << 32;
-const SKIP: u64 = 0xffff_9001 << 32;
+use crate::equal_states::ids::{BUILDS, NodeClient, SKIP, SKIP_CLIENT};
 
 /// One incarnation of a member, and the code that it runs.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Instance {
-    /// The incarnation's client id, whose upper 16 bits are the member's id.
+    /// The incarnation's [`NodeClient`].
     pub(crate) client: u64,
     pub(crate) build: u64,
 }
 
-pub(super) fn member_of(client: u64) -> ReplicaId {
-    ReplicaId::new((client >> 48) as u16)
-}
-
 impl Instance {
     pub(crate) fn member(self) -> ReplicaId {
-        member_of(self.client)
+        NodeClient(self.client).member()
     }
 }
 
@@ -51,14 +43,15 @@ fn command(kind: u64, low: u64, request: u64, acknowledged_below: u64) -> Comman
     Command {
         kind: CommandKind::CloseSession { session },
         acknowledged_below: RequestNumber::new(acknowledged_below),
-        ..Command::apply(CLIENT, RequestNumber::new(request), Bytes::new())
+        ..Command::apply(SKIP_CLIENT, RequestNumber::new(request), Bytes::new())
     }
 }
 
 /// Returns the halves of the session id, if the command is part of an entry.
 fn halves(command: &Command) -> Option<(u64, u64)> {
     let CommandKind::CloseSession { session } = command.kind else { return None };
-    (command.client == CLIENT).then_some(((session.bits() >> 64) as u64, session.bits() as u64))
+    (command.client == SKIP_CLIENT)
+        .then_some(((session.bits() >> 64) as u64, session.bits() as u64))
 }
 
 impl Entry {
@@ -109,6 +102,8 @@ impl Entry {
 mod tests {
     use paxos_core::ids::LogClock;
     use paxos_core::value::Batch;
+
+    use paxos_core::ids::ClientId;
 
     use super::*;
 

@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 
 use paxos_core::ids::{ReplicaId, Slot};
 
-use self::entry::member_of;
 pub(crate) use self::entry::{Entry, Instance};
 use self::frame::{Body, Earlier, Report, Trailer};
 pub(crate) use self::frame::{Cause, SkipFrame};
@@ -31,6 +30,7 @@ pub(crate) use self::note::{Note, Progress, Start};
 pub(crate) use self::remedy::Remedy;
 use self::source::{Response, Trail};
 use crate::equal_states::copies::{Claim, Reason, may_replace};
+use crate::equal_states::ids::NodeClient;
 
 /// What a replica knows about its group, and about its own tables.
 pub(crate) trait Members {
@@ -363,7 +363,7 @@ impl Skips {
         client: u64,
         frame: SkipFrame,
     ) -> Response {
-        let from = member_of(client);
+        let from = NodeClient(client).member();
         let is_panic = frame.is_panic();
         let (claim, offered) = match frame.trailer {
             Some(Trailer::Claim(claim)) => (Some(*claim), None),
@@ -406,7 +406,7 @@ impl Skips {
 
     fn on_answer(&mut self, answer: Answer) {
         let Some(slot) = self.waits_at() else { return };
-        let known = self.answers.entry(member_of(answer.client)).or_insert(answer);
+        let known = self.answers.entry(NodeClient(answer.client).member()).or_insert(answer);
 
         // Under load, each further answer would name a slot that is not read here yet.
         if known.client == answer.client && known.progress.includes(slot) {

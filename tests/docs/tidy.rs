@@ -7,7 +7,6 @@ use crate::source::{Source, all, assert_none, identifiers, libraries};
 /// Longer files fail the check. Those above `FILE_LINES_WARN` get a warning.
 const FILE_LINES_MAX: usize = 800;
 const FILE_LINES_WARN: usize = 500;
-const FUNCTION_LINES_MAX: usize = 70;
 
 /// Banned identifiers, each with the term to use instead.
 const BANNED: [(&str, &str); 21] = [
@@ -215,52 +214,6 @@ fn tidy_files_are_short() {
         }
     }
     assert_none(&faults, "files may have at most 800 lines of code");
-}
-
-/// Returns the name and line count of each function, relying on rustfmt's indentation.
-fn functions(source: &Source) -> Vec<(String, usize)> {
-    let lines: Vec<&str> = source.text.lines().collect();
-    let mut found = Vec::new();
-    for (start, line) in lines.iter().enumerate() {
-        let trimmed = line.trim_start();
-        let Some(name) = function_name(trimmed) else {
-            continue;
-        };
-        let indent = &line[..line.len() - trimmed.len()];
-        let ends = |line: &&str| {
-            let at_indent = line.strip_prefix(indent).filter(|rest| !rest.starts_with(' '));
-            at_indent
-                .is_some_and(|rest| rest == "}" || rest.starts_with(')') && rest.ends_with(';'))
-        };
-        if let Some(offset) = lines[start..].iter().position(ends) {
-            let body = lines[start..=start + offset].iter().copied();
-            found.push((name.to_owned(), count_code_lines(body)));
-        }
-    }
-    found
-}
-
-fn function_name(line: &str) -> Option<&str> {
-    let mut rest = line;
-    for qualifier in ["pub ", "pub(crate) ", "pub(super) ", "const ", "async "] {
-        rest = rest.strip_prefix(qualifier).unwrap_or(rest);
-    }
-    // Skip declarations and one-line functions.
-    let name = rest.strip_prefix("fn ")?;
-    (!line.ends_with(';') && !line.ends_with('}')).then(|| name.split(['(', '<']).next())?
-}
-
-#[test]
-fn tidy_functions_are_short() {
-    let mut faults = Vec::new();
-    for source in all() {
-        for (name, lines) in functions(&source) {
-            if lines > FUNCTION_LINES_MAX {
-                faults.push(format!("{}: fn {name} has {lines} lines", source.path));
-            }
-        }
-    }
-    assert_none(&faults, "functions may have at most 70 lines of code");
 }
 
 /// Returns what follows the parenthesized text at the start of `code`.

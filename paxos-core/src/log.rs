@@ -303,7 +303,8 @@ mod tests {
         NextApply::Value(Slot::new(slot), value(slot))
     }
 
-    /// Rules D6 and L5.
+    /// A state machine gets each slot once, in order (L5), and none that a crash could take back
+    /// (D6).
     #[test]
     fn delivers_in_order_and_reloads_evicted_values_once_durable() {
         let mut log = log(2, 5);

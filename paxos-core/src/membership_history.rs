@@ -133,7 +133,8 @@ impl MembershipHistory {
         Some(from)
     }
 
-    /// Rule M1.
+    /// Returns whether a membership that was chosen in `slot` takes effect. Of two changes that
+    /// were made for the same membership, only the first may (M1).
     fn may_follow(&self, slot: Slot, membership: &Membership) -> bool {
         let (epoch, from) = self.newest;
         membership.epoch() == epoch.next() && slot >= from

@@ -264,7 +264,8 @@ impl Pacemaker {
         self.arm_at(Timer::Heartbeat, self.beat);
     }
 
-    /// Rule E6.
+    /// Arms the election timer with a random delay, or voters that lose a leader together would
+    /// keep outbidding each other (E6).
     pub(crate) fn arm_election(&mut self, now: Time) {
         self.arm_election_after(self.election_timeout, now);
     }

@@ -1,7 +1,8 @@
 //! The proposer: candidate and leader state (Paxos phases 1a and 2a).
 //!
 //! It picks the value and slot of each proposal. It uses no clock and sends nothing. See
-//! protocol.md §8 and Lamport, "Paxos Made Simple", §2.2 (P2c) and §3.
+//! protocol.md §8 and Lamport, "Paxos Made Simple", §2.2 and §3. The rules below
+//! are numbered as in protocol.md, not as in that paper.
 //!
 //! # Invariants
 //!
@@ -308,7 +309,8 @@ impl LeaderState {
         Some(adoption)
     }
 
-    /// Rules M2 and Q3.
+    /// Returns whether the slot's voters are known, and have promised. Beyond the window, a
+    /// membership that is not committed here may govern it (M2, Q3).
     fn may_propose(&self, slot: Slot, history: &MembershipHistory, committed: Slot) -> bool {
         slot.distance_from(committed) <= history.window()
             && self.promises.cover(slot, history.effective_at(slot))

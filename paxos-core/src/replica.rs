@@ -16,20 +16,20 @@ mod follow;
 mod lead;
 mod learn;
 mod members;
+mod model_view;
 mod page;
 mod quiescence;
 mod quorum_read;
 mod read;
 mod reconfigure;
 mod repair;
-mod safety;
 mod shared_votes;
 mod snapshot;
 mod timeouts;
 mod transfer;
 
+pub use model_view::{ModelScope, SafetyState};
 pub use page::LogPage;
-pub use safety::{ModelScope, SafetyState};
 
 use core::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -32,6 +32,8 @@ impl Replica {
         }
 
         let now = self.now;
+        // Such a leader commits nothing, and its heartbeats would keep the others from electing one
+        // that can.
         if self.is_disk_stalled() || self.connectivity() == Connectivity::Partial {
             self.step_down();
             self.pacemaker.arm_election(now);
@@ -185,6 +187,8 @@ impl Replica {
             // Rule E3: do not disturb a live leader. Its direct followers notice a failure first.
             self.pacemaker.hasten_election(now);
         } else if self.withholds_from(self.outbox.replica()) {
+            // A leader still relies on this lease grant, and could serve reads that miss the writes
+            // of a new one (R6).
             self.pacemaker.arm_election_after_grants(now);
         } else if !self.gives_precedence() {
             self.campaign(None);
@@ -257,6 +261,7 @@ impl Replica {
         let from = campaign.from();
         self.proposer = Proposer::Preparing(campaign);
 
+        // If the ballot left before it was durable, a restart could use it again for other values.
         if !self.peers.is_empty() {
             self.outbox.send_after_durable(Recipients::AllPeers, Prepare { ballot, from });
         }
@@ -418,6 +423,8 @@ impl Replica {
             self.outbox.reads_lost(through);
         }
 
+        // A Prepare that still waits for the disk would depose the next leader for a campaign that
+        // has ended.
         self.outbox.drop_prepares();
         self.pacemaker.disarm(Timer::Retransmit);
         self.pacemaker.disarm(Timer::Transfer);

@@ -22,7 +22,8 @@ impl Replica {
 
         self.pacemaker.see(Some(ballot));
         if self.is_incomplete() {
-            // Rule X3: a replica under repair drops the message.
+            // A promise reports the committed prefix, and this one would be too short: the
+            // candidate could choose another value in a slot that was lost here (X3).
             self.counters.prepares_withheld += 1;
             return;
         }
@@ -36,6 +37,8 @@ impl Replica {
                 self.counters.prepares_withheld += 1;
                 return;
             }
+            // While the disk hangs, each retransmission would queue another page behind the
+            // barrier.
             if self.outbox.is_backlogged() {
                 return;
             }
@@ -145,6 +148,7 @@ impl Replica {
             return;
         }
 
+        // These slots take no votes here, so the leader might never reach a quorum for them (A5).
         if first <= self.learner.committed() {
             self.answer_with_chosen(from, first);
         }
@@ -164,7 +168,8 @@ impl Replica {
             return true;
         }
 
-        // Rule A6.
+        // Otherwise a replica that is far behind would keep ever more votes in memory, and in its
+        // promises (A6).
         if slot.distance_from(self.learner.committed()) > 2 * self.history.window() {
             self.counters.dropped_beyond_window += 1;
             return false;
@@ -177,7 +182,8 @@ impl Replica {
             return false;
         }
 
-        // Rule A7.
+        // The Accept is from a ballot that has lost this slot. A vote would overwrite the chosen
+        // value in the log (A7).
         if self.learner.chosen_ahead(slot).is_some_and(|chosen| chosen != value) {
             self.counters.dropped_stale += 1;
             return true;
@@ -196,6 +202,8 @@ impl Replica {
                 }
                 true
             }
+            // One ballot has two values for this slot, so agreement is already lost. Going on would
+            // spread it.
             AcceptAnswer::Conflict => {
                 self.halt(Halt::AgreementBroken { slot });
                 false

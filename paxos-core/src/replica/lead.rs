@@ -186,6 +186,8 @@ impl Replica {
             self.send_shared_votes(ballot, accepted.last);
         }
 
+        // Committing may have ended this leadership, and nothing is sent for a ballot that was
+        // given up.
         if self.is_leading_at(ballot)
             && self.retransmits.answered(from, accepted.first, accepted.last)
         {
@@ -240,7 +242,8 @@ impl Replica {
             let voted = self.pacemaker.voted(voter).filter(|(at, _)| *at == ballot);
             let voted = voted.map_or(Slot::ZERO, |(_, slot)| slot);
             self.retransmits.review(voter, voted, committed, self.flows.bytes(voter));
-            // Rule F4.
+            // More full pages would only lengthen the queue of a link that is too slow for the last
+            // one (F4).
             let silent = self.retransmits.is_unanswered(voter);
             self.retransmit_page(
                 voter,

@@ -74,7 +74,8 @@ impl Replica {
         joining.map(status).collect()
     }
 
-    /// Rule E2.
+    /// Returns whether this replica could lead. One that misses a quorum of any open slot would win
+    /// an election and then commit nothing (E2).
     pub(crate) fn connectivity(&self) -> Connectivity {
         let mut open = self.history.open(self.learner.committed());
         if open.all(|membership| self.pacemaker.reaches(membership, self.now)) {

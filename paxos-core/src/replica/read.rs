@@ -97,7 +97,8 @@ impl Replica {
         self.pacemaker.withholds_from(candidate, self.now)
     }
 
-    /// Rules R3 and R6.
+    /// Confirms a leader's round, and grants it a lease (R6). After a higher promise it rejects
+    /// instead, or a deposed leader could serve reads that miss its successor's writes (R3).
     pub(super) fn on_confirm(&mut self, from: ReplicaId, confirm: Confirm) {
         let Confirm { ballot, round } = confirm;
         if ballot.leader() != from {

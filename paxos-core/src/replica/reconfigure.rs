@@ -46,7 +46,8 @@ impl Replica {
         Ok(proposed)
     }
 
-    /// Rule M4.
+    /// Proposes a change, unless it would be chosen without effect, or leave voters that cannot
+    /// form a quorum (M4).
     fn propose_membership(&mut self, next: Membership) -> Result<Proposed, ReconfigureError> {
         let Proposer::Leading(leadership) = &self.proposer else {
             unreachable!("only a leader changes the membership");
@@ -226,7 +227,8 @@ impl Replica {
     /// open membership that has not yet promised. Rule M2.
     pub(super) fn on_late_promise(&mut self, from: ReplicaId, promise: Promise) -> Step {
         let committed = self.learner.committed();
-        // Rule P8.
+        // A higher ballot has chosen another value. If this leader went on, its watermark would
+        // make followers commit their votes for the value that lost (P8).
         let contradicts = promise.entries.iter().any(|entry| match &entry.state {
             SlotState::Chosen(value) => {
                 self.learner.tally(entry.slot).is_some_and(|tally| tally.value != *value)

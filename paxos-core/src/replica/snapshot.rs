@@ -73,7 +73,8 @@ impl StartState {
         let above = recovered.lost.iter().filter(|slot| **slot > applied);
         let missing: BTreeSet<_> = above.copied().take_while(|slot| *slot <= committed).collect();
         if let Some(first) = missing.first() {
-            // Rule X3.
+            // The value is lost, so neither it nor any later slot can be applied until a peer has
+            // sent it again (X3).
             committed = first.previous();
         }
 

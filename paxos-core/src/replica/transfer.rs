@@ -189,7 +189,8 @@ impl Replica {
         done
     }
 
-    /// Rule E9.
+    /// Campaigns at once if the current leader asks for it. A delayed Transfer must not depose a
+    /// later leader, or one that has resumed (E9).
     pub(super) fn on_transfer(&mut self, from: ReplicaId, transfer: Transfer) {
         let Transfer { ballot, committed, released } = transfer;
         if ballot.leader() != from {

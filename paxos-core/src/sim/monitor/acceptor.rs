@@ -161,7 +161,8 @@ impl Monitor {
         }
 
         let lacks = disk.trimmed > applied.max(snapshot);
-        // Rule X3.
+        // A replica may count as committed only the slots before the first value that it has lost
+        // (X3).
         let lost = recovered.entries.iter().take_while(|entry| entry.slot <= committed);
         let lost: BTreeSet<u64> = lost.map(|entry| entry.slot).collect();
         let whole = committed.max(applied).max(snapshot);

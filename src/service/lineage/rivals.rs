@@ -43,7 +43,9 @@ pub(crate) async fn ask_before_serving(disputes: &Disputes, membership: Membersh
         others.flat_map(|voter| &voter.addresses).map(|address| state.spell(address)).collect();
     disputes.note_membership(&membership);
 
-    state.look_up_majority(&membership).await;
+    // A majority is not enough: the survivor that was recovered without it is the minority.
+    let names: Vec<_> = addresses.iter().chain(&discovery.peers).cloned().collect();
+    state.look_up_at_start(&names, names.len()).await;
     let resolved = peers::resolve_for_member(&state.endpoint, &discovery.peers, &membership).await;
     addresses.extend(resolved.iter().filter(|peer| !state.is_bound_to(peer)).cloned());
     discovery.known().resolved_peers = resolved;

@@ -170,7 +170,7 @@ fn found_and_silence_one() -> Cluster {
 
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
-fn silent_names_do_not_hold_up_a_restart_or_a_reboot() {
+fn silent_names_hold_up_a_restart_or_a_reboot_for_six_seconds() {
     let cluster = found_and_silence_one();
     cluster.world.silence_name("former");
     let machine = &cluster.machines[1];
@@ -184,7 +184,8 @@ fn silent_names_do_not_hold_up_a_restart_or_a_reboot() {
         cluster.run(member.ready());
         cluster.run(member.add(1)).unwrap();
         let took = cluster.world.now().saturating_sub(began);
-        assert!(took < 5 * SECOND, "{took:?}");
+        // A slow name may lead to a survivor that has replaced this cluster, so it gets its time.
+        assert!((6 * SECOND..11 * SECOND).contains(&took), "{took:?}");
         machine.cut_power();
     }
 }

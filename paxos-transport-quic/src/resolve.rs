@@ -96,6 +96,7 @@ pub(crate) struct Resolver {
     /// Each name in lower case.
     names: Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>,
     pub(crate) linked: OnceLock<Linked>,
+    ignores_denials: bool,
 }
 
 impl fmt::Debug for Resolver {
@@ -105,6 +106,11 @@ impl fmt::Debug for Resolver {
 }
 
 impl Resolver {
+    /// A client's dial to a former address disturbs nobody, and it may need that address to fail over.
+    pub(crate) fn for_client() -> Self {
+        Self { ignores_denials: true, ..Self::default() }
+    }
+
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<watch::Sender<Name>>>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,7 +129,7 @@ impl Resolver {
         drop(timeout(patience, changes.wait_for(|known| known.began.is_none())).await);
         drop(changes.wait_for(|known| known.answer.is_some()).await);
 
-        if entry.borrow().denial.is_some() {
+        if !self.ignores_denials && entry.borrow().denial.is_some() {
             let linked = self.linked.get().map(|linked| linked()).unwrap_or_default();
             entry.send_modify(|known| known.apply_denial(name, &linked));
         }

@@ -240,6 +240,25 @@ fn client_passes_over_a_silent_name_but_waits_if_all_are_slow() {
 
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn client_fails_over_while_all_names_are_denied() {
+    let cluster = found(Lookups::default());
+    let settings = named_settings(&cluster.machines[3]);
+    let writing = cluster.machines[3].start("client").spawn(async {
+        let client = crate::connect::<Texts>(settings).await.unwrap();
+        for _ in 0..20 {
+            client.execute("text".to_owned()).await.unwrap();
+            tokio::time::sleep(SECOND).await;
+        }
+    });
+
+    cluster.world.run_for(5 * SECOND).unwrap();
+    cluster.machines.iter().for_each(|machine| cluster.world.set_name(machine.name(), &[]));
+    cluster.leader().unwrap().0.process.kill();
+    cluster.run(writing).unwrap();
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn address_of_a_deleted_name_is_free_for_another_cluster() {
     let cluster = found(Lookups::default());
     let machine = &cluster.machines[2];

@@ -508,7 +508,10 @@ impl Snapshots {
     /// Returns whether to make a snapshot because the state has become much smaller than the last.
     fn has_shrunk(&mut self, size: &StateSize, now: Time) -> bool {
         let is_free = self.senders.lowest().is_none() && self.receiver.status().is_none();
-        self.known.last().is_some_and(|newest| self.shrinking.is_due(newest, size))
+        // Interim snapshots may have followed the state down, while the ordinary one takes the space.
+        let spared = self.newest().and_then(|newest| self.spared(newest.slot));
+        let ordinary = self.known.iter().find(|meta| Some(meta.slot) == spared);
+        ordinary.or(self.known.last()).is_some_and(|kept| self.shrinking.is_due(kept, size))
             && is_free
             && self.maker.retry.is_due(now)
     }

@@ -65,6 +65,31 @@ async fn needs_only(network: &Network, nodes: &mut [AppNode<Words>], way: Way) {
     restart(nodes, 0, network.settings(0, way)).await;
 }
 
+async fn switch(from: Way, to: Way) {
+    let network = Network::new().await;
+    let mut nodes = found(&network, from).await;
+    network.way(to).is_slow.store(true, Ordering::Relaxed);
+
+    for index in 0..3 {
+        let is_named = index == 0 || mismatch(&nodes[0]).is_some();
+        assert!(is_named, "{from:?} to {to:?}: node {index} has yet to switch");
+        nodes[index].shutdown().await.unwrap();
+        nodes[index] = Box::pin(start_ready(network.settings(index, to))).await;
+    }
+    write_until_no_node_warns(&nodes).await;
+    needs_only(&network, &mut nodes, to).await;
+    join_all(nodes.iter().map(|node| node.shutdown())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+async fn old_path_can_be_blocked_once_no_node_warns_for_every_pair_of_transports() {
+    let pairs = Way::ALL.into_iter().flat_map(|from| Way::ALL.map(|to| (from, to)));
+    let switches =
+        pairs.filter(|(from, to)| from != to).map(|(from, to)| Box::pin(switch(from, to)));
+    join_all(switches).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: repeats the switch, with a member that is down"]
 async fn switch_waits_for_a_member_that_is_down() {

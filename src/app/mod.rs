@@ -180,7 +180,7 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// With `None`, the default, nodes of [`crate::open`] and [`crate::Opener`] compare their
     /// states field by field, also during an upgrade, and rebuild a replica that differs. See
-    /// docs/releases.md.
+    /// docs/state-comparison.md.
     ///
     /// Implement it if hashing the whole state pauses commands for too long, and keep the hash up
     /// to date in `apply`. All releases that run together must compute the same digest, or return

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use super::*;
+use crate::runtime::history::InterimSlots;
 use crate::runtime::snapshot::tests::meta;
 use crate::runtime::snapshot::{frame, receive};
 
@@ -239,4 +240,21 @@ fn snapshot_is_due_by_bytes_slots_or_time_but_not_without_changes() {
     let by_bytes_alone = [false, true, false, false];
     assert_eq!(due(&mut snapshots, 20, 300), by_bytes_alone, "the log supplied the missing slots");
     assert_eq!(due(&mut snapshots, 21, 300), [false, true, true, false]);
+}
+
+#[test]
+fn small_interim_snapshot_does_not_hide_a_large_ordinary_one() {
+    let options = NodeOptions::default();
+    let mut snapshots =
+        Snapshots::new(SnapshotInit::default(), &options, Duration::from_secs(1), at(0));
+    snapshots.insert_known(meta(10, 100 << 20));
+    snapshots.insert_known(meta(20, 1));
+    let size = StateSize::default();
+    size.set(1000, Slot::new(21));
+    assert!(!snapshots.has_shrunk(&size, at(0)), "the older one is about to be removed");
+
+    let slots =
+        InterimSlots { base: Slot::new(10), through: Slot::new(20), streams_after: Slot::ZERO };
+    snapshots.interim.slots = Some(slots);
+    assert!(snapshots.has_shrunk(&size, at(0)));
 }

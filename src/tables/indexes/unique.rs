@@ -126,7 +126,7 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    fn of(record: &str) -> Self {
+    pub(crate) fn of(record: &str) -> Self {
         let parse = |line: &str| serde_json::from_str(line.strip_prefix(FACTS_START)?).ok();
         record.lines().find_map(parse).unwrap_or_default()
     }

@@ -34,6 +34,8 @@ pub(crate) fn check_at_startup(
     let tables: Vec<_> = tables.lines().collect();
     let levels = read_record(dir, MIGRATION_NAMES)?;
 
+    check_may_delete(schema, &levels)?;
+
     // A missing migration explains why rows do not fit, so it is named first.
     let history = History::check(schema, &state)?;
     // Blank tables show no history: it is still in the log, or arrives with a copy.
@@ -60,6 +62,21 @@ pub(crate) fn check_at_startup(
     drop(state);
     database.set_fingerprints(schema.fingerprints())?;
     Ok((indexes, facts))
+}
+
+/// Refuses to delete data for a release that would then stop at the raise in its log.
+fn check_may_delete(schema: &Schema, record: &str) -> io::Result<()> {
+    let reached = Facts::of(record).stored_level;
+    if schema.given_up.is_empty() || reached <= schema.level {
+        return Ok(());
+    }
+
+    Err(unsupported(format!(
+        "the data has reached level {reached}, but this release supports only {}: it cannot be \
+         downgraded, so `drop_fields` has deleted nothing; start the previous release or a newer one, \
+         or restore the backup from before the raise",
+        schema.level
+    )))
 }
 
 /// A release that does not list a migration cannot tell a level that had one from any other.

@@ -22,6 +22,7 @@ thread_local! {
 }
 
 /// Release 1 moves the rows. Release 2 drops the old table, and release 3 only has a higher level.
+/// Release 4 has that table again.
 struct Rooms;
 
 impl TableApp for Rooms {
@@ -42,7 +43,7 @@ impl TableApp for Rooms {
     }
 
     fn tables() -> Vec<&'static dyn AnyTable> {
-        if RELEASE.get() < 2 { Self::TABLES.to_vec() } else { vec![&NEW] }
+        if matches!(RELEASE.get(), 2 | 3) { vec![&NEW] } else { Self::TABLES.to_vec() }
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
@@ -122,6 +123,33 @@ fn refused_rollback_keeps_the_record_of_the_release_that_ran() {
         let record = fs::read_to_string(state_dir(&cluster, 0).join("migration-names")).unwrap();
         let facts = r#"facts {"build":null,"previous_build":null,"stored_level":3}"#;
         assert_eq!(record.lines().collect::<Vec<_>>(), ["3", facts]);
+    });
+}
+
+#[test]
+fn rollback_below_the_level_is_refused_before_it_deletes_data() {
+    simulate(async {
+        RELEASE.set(4);
+        let mut cluster = cluster();
+        let nodes = cluster.start_tables::<Rooms>().await.unwrap();
+        eventually("the raise", async || nodes[0].node()?.raise_level(4).await.ok()).await;
+        nodes[0].execute(7).await.unwrap().unwrap();
+        for node in &nodes {
+            node.read(|_| ()).await.unwrap();
+        }
+        for index in 0..nodes.len() {
+            cluster.stop(index).await;
+        }
+
+        RELEASE.set(2);
+        cluster.settings_mut().drop_fields = vec!["old".to_owned()];
+        assert_mentions(&cluster.start_tables::<Rooms>().await.unwrap_err(), "deleted nothing");
+
+        RELEASE.set(4);
+        cluster.settings_mut().drop_fields.clear();
+        for node in cluster.start_tables::<Rooms>().await.unwrap() {
+            assert_eq!(node.read(|view| view.contains(OLD, &7)).await, Ok(true));
+        }
     });
 }
 

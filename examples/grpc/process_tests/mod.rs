@@ -83,8 +83,8 @@ impl Writers {
             let acknowledged = self.acknowledged.lock().unwrap().concat();
             let list = async || api::list(&self.addresses[index]).await.ok();
             let stored = BTreeSet::from_iter(eventually("the numbers", list).await);
-            let lost: Vec<_> = acknowledged.iter().filter(|one| !stored.contains(one)).collect();
-            assert!(lost.is_empty(), "node {index} lacks {lost:?}");
+            let missing: Vec<_> = acknowledged.iter().filter(|one| !stored.contains(one)).collect();
+            assert!(missing.is_empty(), "node {index} lacks {missing:?}");
         }
     }
 }

@@ -21,8 +21,8 @@ pub(crate) fn link_notes<'a>(reports: impl Iterator<Item = &'a StatusReport>) ->
 
     let mut notes = Vec::new();
     for (transport, links) in by_transport {
-        let named = links.iter().take(NAMED_MAX).map(|(one, other)| format!("{one}-{other}"));
-        let mut names: Vec<_> = named.collect();
+        let first = links.iter().take(NAMED_MAX).map(|(one, other)| format!("{one}-{other}"));
+        let mut names: Vec<_> = first.collect();
         if links.len() > NAMED_MAX {
             names.push(format!("and {} more", links.len() - NAMED_MAX));
         }

@@ -99,7 +99,7 @@ impl Turn<'_> {
         usage.freed_at = Some(began + took);
 
         let share = (self.others / OTHERS_WEIGHT).min(PASS_TIME_MAX) * self.workers;
-        let fitting = share.div_duration_f64(mean) as usize;
+        let fitting = (share.as_nanos() / mean.as_nanos().max(1)) as usize;
         let wanted = fitting.clamp(self.turns.processors, TURNS_MAX);
         if wanted < usage.turns {
             self.permit.forget();

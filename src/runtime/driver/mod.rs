@@ -11,6 +11,8 @@
 //! - After a storage failure or a halt, nothing more is sent or acknowledged.
 //! - The task waits only for its inputs, never for the disk or the state machine.
 
+#![allow(clippy::unnecessary_mut_passed, reason = "`deps!` also serves the methods that only read")]
+
 /// Lends a part the fields that its `Deps` lists. A method would borrow the whole driver.
 macro_rules! deps {
     ($driver:ident, snapshots) => {

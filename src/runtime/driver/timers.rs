@@ -301,8 +301,7 @@ impl Driver {
 
         let is_comparing = self.history.lowest_conflict(&self.replica).is_some()
             || !self.history.is_verified() && self.env.leader.is_some();
-        !(has_requests || is_comparing)
-            && !self.links.holds_frames()
+        !(has_requests || is_comparing || self.links.holds_frames())
             && self.log.disk_space() == DiskSpace::Ample
             && self.env.shared.closing() == Closing::No
             && self.replica.is_idle()

@@ -73,7 +73,7 @@ mod tests {
         };
 
         let first: Vec<_> = (15..30).map(|len| index_of(len, 0)).collect();
-        assert_eq!(first, Vec::from_iter(1..VARIANTS));
+        assert_eq!(first, (1..VARIANTS).collect::<Vec<_>>());
         assert_eq!((15..30).map(|len| index_of(len, u64::MAX)).collect::<Vec<_>>(), first);
 
         let later: BTreeSet<_> = (30..256).map(|len| index_of(len, 0)).collect();

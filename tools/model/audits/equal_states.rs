@@ -6,5 +6,7 @@
 pub(crate) mod audit;
 #[path = "../../../src/equal_states/copies.rs"]
 pub(crate) mod copies;
+#[path = "../../../src/equal_states/ids.rs"]
+pub(crate) mod ids;
 #[path = "../../../src/equal_states/skips/rules/mod.rs"]
 pub(crate) mod skips;

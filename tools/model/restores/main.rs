@@ -35,12 +35,16 @@ mod service {
 /// The settings that those files read.
 mod settings {
     pub(crate) struct Adapters {
+        pub(crate) carrier: Option<()>,
         pub(crate) carrier_type: Option<&'static str>,
         pub(crate) transport_type: Option<&'static str>,
     }
 
     pub(crate) struct Settings {
         pub(crate) adapters: Adapters,
+        pub(crate) advertise: Option<String>,
+        pub(crate) listen: Option<String>,
+        pub(crate) peers: Vec<String>,
         pub(crate) cluster_name: Option<String>,
         pub(crate) application: Option<String>,
     }

@@ -54,7 +54,9 @@ async fn needs_only(network: &Network, nodes: &mut [AppNode<Words>], way: Way) {
         network.way(other).is_blocked.store(true, Ordering::Relaxed);
     }
     if way != Way::Adapter {
-        nodes.iter().for_each(|node| network.adapter.isolate(node.id().unwrap()));
+        for node in &*nodes {
+            network.adapter.isolate(node.id().unwrap());
+        }
     }
     join_all(nodes.iter().map(|node| say(node, "blocked"))).await;
 

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-#[cfg(feature = "service")]
-mod executor;
 mod explicit_sessions;
 mod frames;
 mod patience;

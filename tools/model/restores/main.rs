@@ -35,7 +35,7 @@ mod service {
 /// The settings that those files read.
 mod settings {
     pub(crate) struct Adapters {
-        pub(crate) carrier: Option<()>,
+        pub(crate) carrier: Option<&'static str>,
         pub(crate) carrier_type: Option<&'static str>,
         pub(crate) transport_type: Option<&'static str>,
     }

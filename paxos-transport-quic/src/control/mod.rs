@@ -218,7 +218,9 @@ impl ControlEndpoint {
         credentials: ClusterCredentials,
         options: ControlOptions,
     ) -> Result<Self, QuicError> {
-        Ok(Self::open("[::]:0", credentials, options.port()?, options.limits)?.0)
+        let mut port = options.port()?;
+        port.resolver = Resolver::for_client();
+        Ok(Self::open("[::]:0", credentials, port, options.limits)?.0)
     }
 
     fn open(

@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use crate::base::priority::prioritized;
+use crate::base::task::spawn_boxed;
 use crate::low_level::host::lock;
 
 /// A round ends after this long, even if drivers are still queued.
@@ -175,7 +176,7 @@ impl Rounds {
     fn spawn_runner(self: &Arc<Self>, generation: u64) {
         // A driver may be woken from any thread.
         let _context = self.runtime.enter();
-        tokio::spawn(prioritized(Arc::clone(self).run_rounds(generation)));
+        spawn_boxed(prioritized(Arc::clone(self).run_rounds(generation)));
     }
 
     async fn run_rounds(self: Arc<Self>, generation: u64) {

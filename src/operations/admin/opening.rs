@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::base::problem::{Problem, Problems};
+use crate::base::task::SpawnBoxed as _;
 use crate::operations::admin::handler::{Handler, Target};
 use crate::operations::admin::health::HealthReport;
 use crate::operations::admin::probes::Probes;
@@ -43,7 +44,7 @@ impl Probes {
         let mut serving = JoinSet::new();
         if let Some(shared) = shared.clone() {
             // A task of its own answers even while `opening` blocks this one.
-            serving.spawn(async move {
+            serving.spawn_boxed(async move {
                 sleep(ORDINARY_START).await;
                 Self(Arc::new(Opening::default())).accept(shared, None).await
             });

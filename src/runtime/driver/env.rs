@@ -13,6 +13,7 @@ use paxos_core::replica::Replica;
 use paxos_core::trace::{Event, Packet};
 
 use crate::base::clock::Clock;
+use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{Audit, Standing, Subject};
 use crate::equal_states::copies::Claim;
 use crate::equal_states::ids::NodeClient;
@@ -128,7 +129,7 @@ impl Env {
         {
             tracing::error!(replica = self.id.number(), "{cause}");
             // If this fails, the check after a restart finds the difference again.
-            tokio::spawn(Arc::clone(audit).store());
+            spawn_boxed(Arc::clone(audit).store());
             self.shared.wake();
         }
     }

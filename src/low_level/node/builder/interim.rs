@@ -5,14 +5,14 @@ use paxos_core::port::{Recovered, SnapshotStore};
 
 use crate::equal_states::audit::Subject;
 use crate::runtime::history::Checkpoints;
-use crate::types::machine::StateMachine;
+use crate::types::machine::any::AnyMachine;
 
 /// Returns the slot from which an app would have replayed, had it not made the interim snapshot of `slot`.
 fn base_of(
     slot: Slot,
     store: &mut dyn SnapshotStore,
     recovered: &Recovered,
-    machine: &impl StateMachine,
+    machine: &AnyMachine,
 ) -> Option<Slot> {
     machine.state_access().filter(|access| access.subject == Subject::App)?;
     let slots = Checkpoints::load(store, recovered.format.group).interim?;
@@ -25,7 +25,7 @@ pub(super) fn is_dispensable(
     slot: Slot,
     store: &mut dyn SnapshotStore,
     recovered: &Recovered,
-    machine: &impl StateMachine,
+    machine: &AnyMachine,
 ) -> bool {
     recovered.trimmed == Slot::ZERO && base_of(slot, store, recovered, machine) == Some(Slot::ZERO)
 }
@@ -35,7 +35,7 @@ pub(super) fn is_dispensable(
 pub(super) fn pass_over(
     store: &mut dyn SnapshotStore,
     recovered: &mut Recovered,
-    machine: &impl StateMachine,
+    machine: &AnyMachine,
 ) -> Option<Slot> {
     let slot = recovered.snapshot.as_ref()?.slot;
     let base = base_of(slot, store, recovered, machine)?;

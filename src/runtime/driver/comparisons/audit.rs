@@ -9,6 +9,7 @@ use paxos_core::port::DiskSpace;
 
 use super::view::View;
 use super::{Comparisons, Deps};
+use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
     Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, Subject, Version,
 };
@@ -68,7 +69,7 @@ impl Comparisons {
             && audit.change(|standing| standing.on_unaudited_peer(deps.replica.committed()))
         {
             // If this fails, the next snapshot tries again and reports the error.
-            tokio::spawn(Arc::clone(audit).store());
+            spawn_boxed(Arc::clone(audit).store());
         }
     }
 

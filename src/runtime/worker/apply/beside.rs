@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use paxos_core::ids::Time;
 use tracing::Span;
 
 use super::inbox::ApplyInbox;
+use crate::base::task::spawn_task;
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::reply::{AnswerSender, Query, Waiter};
 use crate::runtime::pipeline::waiters::{Limit, Waiting};
@@ -56,14 +56,9 @@ impl<Q: 'static, A: Send + 'static> ReadsBeside<Q, A> {
 
     pub(super) fn start(self) {
         if !self.queries.is_empty() {
-            spawn((self.answer_queries)(self.queries, Box::new(self.callers)));
+            spawn_task((self.answer_queries)(self.queries, Box::new(self.callers)));
         }
     }
-}
-
-/// Not generic, so that tokio's task code is compiled once.
-fn spawn(task: BoxFuture<'static, ()>) {
-    tokio::spawn(task);
 }
 
 struct Callers<A> {

@@ -137,7 +137,7 @@ impl Bed {
         let table = SessionTable::new(Bounds::default());
         let kept = SessionState::new(table);
         let codec = Arc::new(Postcard);
-        let applier = Applier::new(machine, kept, codec, OWN, taken, events_tx, shared);
+        let applier = Applier::new(machine, kept, &codec, OWN, taken, events_tx, shared);
         Self { applier, items, told, log: Arc::clone(log), slot: Slot::ZERO }
     }
 

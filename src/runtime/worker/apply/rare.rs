@@ -1,0 +1,59 @@
+//! The one way from the apply task's generic loop to its rare asynchronous work.
+//!
+//! A crate compiles each `async fn` again that its generic code awaits, with all that this awaits in
+//! turn. It does not compile the body of a plain function that returns a boxed future.
+
+use futures::future::BoxFuture;
+use paxos_core::value::Batch;
+
+use super::Untyped;
+use super::inbox::Work;
+use crate::types::error::StopReason;
+
+pub(super) enum Rare<'a> {
+    /// Any work but a value or a timer's command.
+    Work(Work),
+    FailedReplay(StopReason),
+    CheckReplay,
+    Markers(&'a Batch),
+    MarkApplied,
+    End,
+}
+
+impl Untyped {
+    pub(super) fn do_rare<'a>(
+        &'a mut self,
+        rare: Rare<'a>,
+    ) -> BoxFuture<'a, Result<(), StopReason>> {
+        Box::pin(async move {
+            match rare {
+                Rare::Work(work) => self.do_work(work).await?,
+                Rare::FailedReplay(reason) => self.replace_failed_replay(reason).await?,
+                Rare::CheckReplay => self.check_replay().await,
+                Rare::Markers(batch) => self.apply_markers(batch).await?,
+                Rare::MarkApplied => self.write_mark(Some(self.applied)).await?,
+                Rare::End => {
+                    // The next incarnation may open the same files. No snapshot depends on the outcome.
+                    let _ = self.await_sync().await;
+                    self.close_skips().await;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn do_work(&mut self, work: Work) -> Result<(), StopReason> {
+        match work {
+            Work::Resume(next) => self.resume(next).await?,
+            Work::Image { above } => self.send_image(above).await?,
+            Work::Record { is_idle } => self.record_state(is_idle, None).await,
+            Work::Measure => self.measure_state().await,
+            Work::Sync => self.begin_sync()?,
+            Work::Synced(slot, result) => self.on_synced(slot, result).await?,
+            Work::Restore(meta, image) => self.restore(meta, image).await?,
+            Work::Copy(job) => self.work_on_copy(*job).await?,
+            Work::Value(..) | Work::Timer => unreachable!("these need the state machine's types"),
+        }
+        Ok(())
+    }
+}

@@ -2,38 +2,59 @@
 //!
 //! Linux and macOS measure it. On Windows, `Instant` counts sleep.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// A smaller difference between the two clocks is rounding or drift.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
 /// Returns [`Instant::now`] plus [`uncounted`], where one reading of a clock gives that sum.
-#[cfg(target_os = "linux")]
 #[inline]
 pub fn now_with_sleep() -> Option<Instant> {
-    use std::sync::LazyLock;
+    let (first, instant) = first_reading()?;
+    Some(instant + Duration::from_nanos(nanos_with_sleep()?.saturating_sub(first)))
+}
 
+/// Like [`now_with_sleep`], in nanoseconds since some origin. Arithmetic on an [`Instant`] costs more than
+/// the reading itself.
+#[cfg(target_os = "linux")]
+#[inline]
+pub fn nanos_with_sleep() -> Option<u64> {
     use rustix::time::{ClockId, clock_gettime};
-
-    // This is `CLOCK_MONOTONIC` plus the time in suspension, so the two never drift apart.
-    fn since_boot() -> Duration {
-        Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the clock starts at zero")
-    }
-    static FIRST: LazyLock<(Duration, Instant)> = LazyLock::new(|| (since_boot(), Instant::now()));
 
     // A simulated process has only its simulated clock.
     if crate::is_simulated() {
         return None;
     }
-    let (first, instant) = *FIRST;
-    Some(instant + since_boot().saturating_sub(first))
+    // This is `CLOCK_MONOTONIC` plus the time in suspension, so the two never drift apart.
+    let now = clock_gettime(ClockId::Boottime);
+    Some(now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs())
 }
 
-/// Returns [`Instant::now`] plus [`uncounted`], where one reading of a clock gives that sum.
+/// Like [`now_with_sleep`], in nanoseconds since some origin.
 #[cfg(not(target_os = "linux"))]
 #[inline]
-pub fn now_with_sleep() -> Option<Instant> {
+pub fn nanos_with_sleep() -> Option<u64> {
     None
+}
+
+/// Returns the reading of [`nanos_with_sleep`] that corresponds to one of [`now_with_sleep`].
+pub fn nanos_at(with_sleep: Instant) -> Option<u64> {
+    let (first, instant) = first_reading()?;
+    Some(first + with_sleep.saturating_duration_since(instant).as_nanos() as u64)
+}
+
+fn first_reading() -> Option<(u64, Instant)> {
+    static FIRST: OnceLock<(u64, Instant)> = OnceLock::new();
+
+    if crate::is_simulated() {
+        return None;
+    }
+    if let Some(first) = FIRST.get() {
+        return Some(*first);
+    }
+    let nanos = nanos_with_sleep()?;
+    Some(*FIRST.get_or_init(|| (nanos, Instant::now())))
 }
 
 /// Returns the sleep since the first call, if it is measured. It may be slightly too low.

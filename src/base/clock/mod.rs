@@ -43,11 +43,24 @@ pub(crate) trait Alarm: Debug + Send {
     fn poll_ring(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
+/// Returns the earliest of some deadlines. Each turn of a driver needs it, and an iterator over options
+/// costs several times as much.
+#[inline]
+pub(crate) fn earliest<const N: usize>(deadlines: [Option<Time>; N]) -> Option<Time> {
+    let mut first = u64::MAX;
+    for deadline in &deadlines {
+        first = first.min(deadline.map_or(u64::MAX, Time::nanos));
+    }
+    (first < u64::MAX).then_some(Time::from_nanos(first))
+}
+
 /// The system's clocks. The monotonic time includes [`sleep::uncounted`], so that leases and cached
 /// read indexes expire while the machine sleeps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SystemClock {
     origin: Instant,
+    /// The same, as a reading of [`sleep::nanos_with_sleep`].
+    origin_nanos: Option<u64>,
 }
 
 impl SystemClock {
@@ -58,7 +71,8 @@ impl SystemClock {
 
     #[inline]
     fn start_after(slept: Option<Duration>) -> Self {
-        Self { origin: now_with(slept) }
+        let origin = now_with(slept);
+        Self { origin, origin_nanos: sleep::nanos_at(origin) }
     }
 
     #[inline]
@@ -126,8 +140,8 @@ impl Clock for CoarseClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Time {
-        match sleep::now_with_sleep() {
-            Some(now) => Time::ZERO.after(now.saturating_duration_since(self.origin)),
+        match sleep::nanos_with_sleep().zip(self.origin_nanos) {
+            Some((now, origin)) => Time::from_nanos(now.saturating_sub(origin)),
             None => self.now_after(sleep::uncounted()),
         }
     }

@@ -12,7 +12,7 @@ use paxos_core::ids::Time;
 use crate::types::metrics::apply_time::Work;
 
 /// A longer overhead is taken for the cost of commands.
-pub(super) const OVERHEAD_MAX: Duration = Duration::from_millis(500);
+pub(super) const OVERHEAD_MAX: u64 = nanos(Duration::from_millis(500));
 /// The state machine is the bottleneck if it works for this part of a span of this length or more.
 const BUSY_PERCENT: u32 = 80;
 const BUSY_SPAN: Duration = Duration::from_secs(2);
@@ -22,18 +22,14 @@ const BUSY_LIFETIME: Duration = Duration::from_secs(10);
 impl Work {
     fn since(self, earlier: Self) -> Self {
         Self {
-            time: self.time.saturating_sub(earlier.time),
+            nanos: self.nanos.saturating_sub(earlier.nanos),
             batches: self.batches.saturating_sub(earlier.batches),
             commands: self.commands.saturating_sub(earlier.commands),
         }
     }
 
-    fn per_command(self) -> Duration {
-        divide(self.time, self.commands)
-    }
-
-    fn per_batch(self) -> Duration {
-        divide(self.time, self.batches)
+    fn nanos_per_batch(self) -> u64 {
+        self.nanos / self.batches.max(1)
     }
 
     fn batch_len(self) -> u64 {
@@ -42,13 +38,19 @@ impl Work {
 }
 
 pub(super) fn divide(time: Duration, count: u64) -> Duration {
-    Duration::from_nanos(time.as_nanos() as u64 / count.max(1))
+    Duration::from_nanos(nanos(time) / count.max(1))
 }
 
 pub(super) fn multiply(time: Duration, count: u64) -> Duration {
-    Duration::from_nanos((time.as_nanos() as u64).saturating_mul(count))
+    Duration::from_nanos(nanos(time).saturating_mul(count))
 }
 
+/// Each slot updates the estimates, and arithmetic on a [`Duration`] would cost several times as much.
+pub(super) const fn nanos(time: Duration) -> u64 {
+    time.as_nanos() as u64
+}
+
+/// All times are in nanoseconds.
 #[derive(Debug, Default)]
 pub(super) struct Cost {
     total: Work,
@@ -58,11 +60,11 @@ pub(super) struct Cost {
     recent: Work,
     last_sample: Work,
     /// The last estimates of the time that a batch takes whatever its length.
-    overheads: [Duration; 3],
+    overheads: [u64; 3],
     /// The start of the current span, and the total then.
     span: (Time, Work),
     /// The cost per command in the last span, if the state machine was busy in it.
-    when_busy: Option<Duration>,
+    when_busy: Option<u64>,
 }
 
 impl Cost {
@@ -71,63 +73,69 @@ impl Cost {
     }
 
     /// Records the apply task's totals. Returns whether it has applied more commands.
+    #[inline]
     pub(super) fn on_total(&mut self, total: Work, now: Time) -> bool {
-        if total.commands <= self.total.commands {
-            return false;
+        let has_grown = total.commands > self.total.commands;
+        if has_grown {
+            self.on_growth(total, now);
         }
+        has_grown
+    }
 
+    fn on_growth(&mut self, total: Work, now: Time) {
         self.estimate_overhead(total.since(self.total));
         self.total = total;
         self.recent = total.since(self.periods[0]);
 
         let (began, earlier) = self.span;
-        if now.since(began) >= BUSY_SPAN {
+        if now >= began.after(BUSY_SPAN) {
             let work = total.since(earlier);
-            let is_busy = work.time * 100 >= now.since(began) * BUSY_PERCENT;
-            self.when_busy = is_busy.then(|| work.per_command());
+            let is_busy = Duration::from_nanos(work.nanos) * 100 >= now.since(began) * BUSY_PERCENT;
+            self.when_busy = is_busy.then(|| work.nanos / work.commands.max(1));
             self.span = (now, total);
         }
-        true
     }
 
     /// Extrapolates two batches of different lengths to an empty one. A state machine that syncs a
     /// file for each batch would otherwise get ever shorter ones, at an ever higher cost per command.
     fn estimate_overhead(&mut self, sample: Work) {
-        let mut pair = [core::mem::replace(&mut self.last_sample, sample), sample];
-        pair.sort_by_key(|work| work.batch_len());
-        let [short, long] = pair;
+        let last = core::mem::replace(&mut self.last_sample, sample);
+        let is_shorter = sample.batch_len() < last.batch_len();
+        let (short, long) = if is_shorter { (sample, last) } else { (last, sample) };
 
         if short.commands > 0 && long.batch_len() >= 2 * short.batch_len() {
-            let extra = long.per_batch().saturating_sub(short.per_batch());
-            let marginal = divide(extra, long.batch_len() - short.batch_len());
-            let overhead = short.per_batch().saturating_sub(multiply(marginal, short.batch_len()));
+            let extra = long.nanos_per_batch().saturating_sub(short.nanos_per_batch());
+            let marginal = extra / (long.batch_len() - short.batch_len()).max(1);
+            let overhead =
+                short.nanos_per_batch().saturating_sub(marginal.saturating_mul(short.batch_len()));
             self.overheads = [self.overheads[1], self.overheads[2], overhead.min(OVERHEAD_MAX)];
         }
-        self.overheads = self.overheads.map(|overhead| overhead.min(sample.per_batch()));
+        self.overheads = self.overheads.map(|overhead| overhead.min(sample.nanos_per_batch()));
     }
 
     /// Leaves out the overhead, but at most half of the time, in case that estimate is wrong. Returns
     /// zero before the first command.
-    pub(super) fn per_command(&self) -> Duration {
-        let overhead = multiply(self.overhead(), self.recent.batches).min(self.recent.time / 2);
-        divide(self.recent.time.saturating_sub(overhead), self.recent.commands)
+    pub(super) fn per_command(&self) -> u64 {
+        let overhead =
+            self.overhead().saturating_mul(self.recent.batches).min(self.recent.nanos / 2);
+        (self.recent.nanos - overhead) / self.recent.commands.max(1)
     }
 
-    pub(super) fn total_time(&self) -> Duration {
-        self.total.time
+    pub(super) fn total(&self) -> u64 {
+        self.total.nanos
     }
 
-    pub(super) fn per_batch(&self) -> Duration {
-        self.recent.per_batch()
+    pub(super) fn per_batch(&self) -> u64 {
+        self.recent.nanos_per_batch()
     }
 
     /// Returns the lowest estimate, because one slow command among cheap ones looks like an overhead.
-    pub(super) fn overhead(&self) -> Duration {
-        self.overheads.into_iter().fold(OVERHEAD_MAX, Duration::min)
+    pub(super) fn overhead(&self) -> u64 {
+        self.overheads.into_iter().fold(OVERHEAD_MAX, u64::min)
     }
 
     /// Returns the cost per command, if the state machine is hardly ever idle.
-    pub(super) fn bottleneck(&self, now: Time) -> Option<Duration> {
+    pub(super) fn bottleneck(&self, now: Time) -> Option<u64> {
         self.when_busy.filter(|_| now.since(self.span.0) <= BUSY_LIFETIME)
     }
 }

@@ -301,20 +301,24 @@ impl Drain {
     pub(crate) fn on_rejected(&mut self, first: u64) {
         self.batches.retain(|batch| batch.first != first);
         self.complete_forgotten();
+        self.recount();
     }
 
     /// Stops waiting for the open slots of an earlier leader, which may stay empty.
     pub(crate) fn on_leader_change(&mut self) {
         self.batches.retain(|batch| batch.is_within(self.committed));
         self.complete_forgotten();
+        self.recount();
     }
 
     /// Stops counting the commands before the oldest batch.
     fn complete_forgotten(&mut self) {
         let next = self.next_batch.map_or(self.sent, |(before, _)| before);
         let before = self.batches.front().map_or(next, |batch| batch.before);
-        self.completed.commands = self.completed.commands.max(before.commands);
-        self.recount();
+        if before.commands > self.completed.commands {
+            self.completed.commands = before.commands;
+            self.recount();
+        }
     }
 
     fn recount(&mut self) {
@@ -325,6 +329,7 @@ impl Drain {
         }
     }
 
+    #[inline]
     pub(crate) fn on_committed(&mut self, committed: Slot, now: Time) {
         let earlier = core::mem::replace(&mut self.committed, committed);
         if committed > earlier
@@ -346,7 +351,7 @@ impl Drain {
             self.complete_through(applied, now);
         }
         if self.in_flight().commands == 0 {
-            self.work.on_idle(now.since(totals.own_ended));
+            self.work.on_idle(totals.own_ended, now);
         }
     }
 
@@ -382,8 +387,18 @@ impl Drain {
     }
 
     /// Records the total of the bytes whose callers have had their outcome.
+    #[inline]
     pub(crate) fn on_answered(&mut self, total_bytes: u64, now: Time) {
         self.answered_bytes = total_bytes;
+        if self.completed != self.sent
+            || self.completed.bytes < total_bytes
+            || !self.batches.is_empty()
+        {
+            self.complete_answered(now);
+        }
+    }
+
+    fn complete_answered(&mut self, now: Time) {
         let completed_bytes = self.take_completed(now).max(self.completed.bytes);
         self.complete_forgotten();
         let bytes =
@@ -473,12 +488,14 @@ impl Drain {
         deadline: Time,
         now: Time,
     ) -> bool {
-        own.commands > 0 && self.is_work_late(ahead.commands, deadline, now)
-            || self.are_bytes_late(ahead.bytes + own.bytes, deadline, now)
+        let may_be_late =
+            self.is_held_by_work() || self.saturation.is_some() || self.link.is_some();
+        may_be_late
+            && (own.commands > 0 && self.is_work_late(ahead.commands, deadline, now)
+                || self.are_bytes_late(ahead.bytes + own.bytes, deadline, now))
     }
 
     /// Counts the request as one command. The cost of a group of them is only a guess.
-    #[inline]
     fn is_work_late(&mut self, ahead: u64, deadline: Time, now: Time) -> bool {
         let in_flight = self.in_flight().commands;
         let is_late = match self.pressure {
@@ -501,7 +518,6 @@ impl Drain {
         is_late
     }
 
-    #[inline]
     fn are_bytes_late(&mut self, bytes: u64, deadline: Time, now: Time) -> bool {
         if let Some(link) = self.link
             && link.delay > self.limit.delay_max / 8
@@ -534,12 +550,12 @@ impl Drain {
 
     /// Returns the cost per command, if the state machine is hardly ever idle.
     pub(crate) fn bottleneck(&self, now: Time) -> Option<Duration> {
-        self.work.all.bottleneck(now)
+        self.work.all.bottleneck(now).map(Duration::from_nanos)
     }
 
     /// Estimates the time that the state machine needs for this many slots.
     pub(crate) fn time_for(&self, slots: u64) -> Duration {
-        multiply(self.work.all.per_batch(), slots)
+        Duration::from_nanos(self.work.all.per_batch().saturating_mul(slots))
     }
 }
 

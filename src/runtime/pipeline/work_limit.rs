@@ -18,26 +18,26 @@ use core::time::Duration;
 
 use paxos_core::ids::Time;
 
-use crate::runtime::pipeline::cost::{Cost, OVERHEAD_MAX, multiply};
+use crate::runtime::pipeline::cost::{Cost, OVERHEAD_MAX, nanos};
 use crate::runtime::pipeline::variants::{Counts, Variant};
 use crate::types::metrics::apply_time::Totals;
 
 /// The work in one batch. Replies and reads wait for the end of a batch.
-const BATCH_TIME: Duration = Duration::from_millis(50);
+const BATCH_TIME: u64 = nanos(Duration::from_millis(50));
 /// Measurements last for one to two periods. A commit's latency is added to it.
-const PERIOD: Duration = Duration::from_millis(250);
+const PERIOD: u64 = nanos(Duration::from_millis(250));
 /// The first window, and its growth per round, on a fast network.
 const STEP_MIN: u32 = 4;
 /// Where commits are slow, a burst has time for fewer rounds. The step is 1 for each such latency.
-const LATENCY_PER_STEP: Duration = Duration::from_millis(10);
+const LATENCY_PER_STEP: u64 = nanos(Duration::from_millis(10));
 const GROWTH_MAX: u32 = 16;
 /// One variant may have caused all the work of a round. Its window grows to at most this much of that.
-const GROWN_WORK_MAX: Duration = Duration::from_secs(2);
+const GROWN_WORK_MAX: u64 = nanos(Duration::from_secs(2));
 /// The window stays this many times above a load that does not fill it.
 const HEADROOM: u32 = 2;
 /// After a pause of this and a commit's latency, the next commands may be another job's. Callers that
 /// only wait for their replies return sooner.
-const IDLE_MIN: Duration = Duration::from_millis(25);
+const IDLE_MIN: u64 = nanos(Duration::from_millis(25));
 
 /// What a batch shows when it completes.
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +46,10 @@ pub(super) struct Trial {
     in_flight: Counts,
     windows: Counts,
     /// The time that this node's commands had taken when it was sent.
-    work_before: Duration,
+    work_before: u64,
 }
 
+/// All times are in nanoseconds.
 #[derive(Debug)]
 pub(super) struct WorkLimit {
     /// The cost of this node's commands, and of everybody's.
@@ -58,12 +59,12 @@ pub(super) struct WorkLimit {
     /// The largest windows earned in the previous period and in the current one.
     earned: [Counts; 2],
     /// The time that the last measured commit took.
-    last_latency: Option<Duration>,
+    last_latency: Option<u64>,
     /// The lower of the last two, because one stall says nothing about the next commit.
-    latency: Duration,
+    latency: u64,
     batches: u64,
     /// The limits, which follow from the fields above.
-    budget: Duration,
+    budget: u64,
     step: u32,
     batch_len: u64,
 }
@@ -76,9 +77,9 @@ impl WorkLimit {
             period_began: Time::ZERO,
             earned: Default::default(),
             last_latency: None,
-            latency: Duration::ZERO,
+            latency: 0,
             batches: 0,
-            budget: Duration::MAX,
+            budget: u64::MAX,
             step: STEP_MIN,
             batch_len: u64::MAX,
         }
@@ -87,8 +88,8 @@ impl WorkLimit {
     /// Returns whether the budget allows another batch beside those in flight. The batch may then
     /// exceed it, or a full budget would make only tiny ones.
     pub(super) fn has_budget(&self, commands: u64, batches: u64) -> bool {
-        let work = multiply(self.cost.per_command(), commands);
-        work + multiply(self.cost.overhead(), batches) <= self.budget
+        let work = self.cost.per_command().saturating_mul(commands);
+        work.saturating_add(self.cost.overhead().saturating_mul(batches)) <= self.budget
     }
 
     /// Returns whether another command fits in its window, and in a batch that has `in_batch`.
@@ -112,7 +113,7 @@ impl WorkLimit {
 
         self.batches += 1;
         self.update();
-        Trial { in_flight, windows, work_before: self.cost.total_time() }
+        Trial { in_flight, windows, work_before: self.cost.total() }
     }
 
     /// Records that a batch, with which this many `commands` were in flight, took `delay`.
@@ -124,9 +125,9 @@ impl WorkLimit {
         is_overloaded: bool,
     ) {
         // Behind other nodes' slow commands, as behind slow commits, a burst has time for few rounds.
-        let waited = delay.saturating_sub(multiply(self.cost.per_command(), commands));
+        let waited = nanos(delay).saturating_sub(self.cost.per_command().saturating_mul(commands));
         let has_waited_long = waited >= PERIOD + self.latency;
-        let work = self.cost.total_time().saturating_sub(trial.work_before);
+        let work = self.cost.total().saturating_sub(trial.work_before);
         // In an overload, a round of cheap commands is probably chance.
         let growth_max = if is_overloaded { HEADROOM } else { GROWTH_MAX };
         let growth_max = count_in(GROWN_WORK_MAX, work).clamp(1, growth_max.into()) as u32;
@@ -141,13 +142,14 @@ impl WorkLimit {
     /// Sets the latency of a commit, unless one has been measured.
     pub(super) fn assume_latency(&mut self, latency: Duration) {
         if self.last_latency.is_none() {
-            self.latency = latency;
+            self.latency = nanos(latency);
             self.update();
         }
     }
 
     /// Records the time that a commit took. It counts from the next [`WorkLimit::on_work`].
     pub(super) fn on_committed(&mut self, latency: Duration) {
+        let latency = nanos(latency);
         let previous = self.last_latency.replace(latency).unwrap_or(self.latency);
         self.latency = previous.min(latency);
     }
@@ -155,7 +157,7 @@ impl WorkLimit {
     /// Records the apply task's totals, and forgets what is no longer recent.
     pub(super) fn on_work(&mut self, totals: Totals, now: Time) {
         let period = PERIOD + self.latency;
-        let elapsed = now.since(self.period_began);
+        let elapsed = now.nanos().saturating_sub(self.period_began.nanos());
         let ended = usize::from(elapsed >= period) + usize::from(elapsed >= period * 2);
         for _ in 0..ended {
             self.period_began = now;
@@ -170,9 +172,9 @@ impl WorkLimit {
         }
     }
 
-    /// Records that nothing has been in flight for this long.
-    pub(super) fn on_idle(&mut self, idle: Duration) {
-        if idle >= IDLE_MIN + self.latency {
+    /// Records that nothing has been in flight since this time.
+    pub(super) fn on_idle(&mut self, since: Time, now: Time) {
+        if now.nanos().saturating_sub(since.nanos()) >= IDLE_MIN + self.latency {
             self.earned = Default::default();
         }
     }
@@ -189,6 +191,6 @@ impl WorkLimit {
     }
 }
 
-fn count_in(time: Duration, each: Duration) -> u64 {
-    time.as_nanos() as u64 / (each.as_nanos() as u64).max(1)
+fn count_in(time: u64, each: u64) -> u64 {
+    time / each.max(1)
 }

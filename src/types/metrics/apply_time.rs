@@ -12,7 +12,7 @@ const IDLE: u64 = u64::MAX;
 /// What the state machine has done.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Work {
-    pub(crate) time: Duration,
+    pub(crate) nanos: u64,
     pub(crate) batches: u64,
     pub(crate) commands: u64,
 }
@@ -44,7 +44,7 @@ impl Counters {
         // In this order, the time includes all commands that are counted.
         let commands = self.commands.load(Acquire);
         let batches = self.batches.load(Relaxed);
-        Work { time: Duration::from_nanos(self.nanos.load(Relaxed)), batches, commands }
+        Work { nanos: self.nanos.load(Relaxed), batches, commands }
     }
 }
 
@@ -70,14 +70,14 @@ impl Default for ApplyTime {
 
 impl ApplyTime {
     pub(crate) fn begin_batch(&self, now: Time) {
-        self.began_nanos.store(nanos(now), Relaxed);
+        self.began_nanos.store(now.nanos(), Relaxed);
     }
 
     pub(crate) fn end_batch(&self, commands: u64, has_own: bool, now: Time) {
-        let took = nanos(now).saturating_sub(self.began_nanos.swap(IDLE, Relaxed));
+        let took = now.nanos().saturating_sub(self.began_nanos.swap(IDLE, Relaxed));
         self.all.add(took, commands);
         if has_own {
-            self.own_ended_nanos.store(nanos(now), Relaxed);
+            self.own_ended_nanos.store(now.nanos(), Relaxed);
             self.own.add(took, commands);
         }
     }
@@ -90,7 +90,7 @@ impl ApplyTime {
 
     /// Returns the time of all batches that have ended.
     pub(crate) fn total(&self) -> Duration {
-        self.all.read().time
+        Duration::from_nanos(self.all.read().nanos)
     }
 
     /// Returns when the batch in progress began, on the node's clock.
@@ -98,8 +98,4 @@ impl ApplyTime {
         let began = self.began_nanos.load(Relaxed);
         (began != IDLE).then(|| Time::from_nanos(began))
     }
-}
-
-fn nanos(time: Time) -> u64 {
-    time.since(Time::ZERO).as_nanos() as u64
 }

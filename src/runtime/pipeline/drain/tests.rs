@@ -145,7 +145,7 @@ impl Model {
                 self.counts.backlog_max = self.counts.backlog_max.max(backlog);
                 self.applied += 1;
                 let add = |total: &mut Work| {
-                    total.time += entry.work.time;
+                    total.nanos += entry.work.nanos;
                     total.batches += 1;
                     total.commands += entry.work.commands;
                 };
@@ -187,7 +187,7 @@ impl Model {
         let time = self.speeds.per_batch + calls.iter().map(|call| call.cost).sum::<Duration>();
         let idle_at = self.log.last().map_or(Time::ZERO, |entry| entry.applied_at);
         let applied_at = idle_at.max(committed_at).after(time);
-        let work = Work { time, batches: 1, commands };
+        let work = Work { nanos: time.as_nanos() as u64, batches: 1, commands };
         self.log.push(Entry { node: index, calls, work, committed_at, applied_at });
         true
     }
@@ -268,7 +268,7 @@ fn mixed_costs_keep_the_state_machine_busy_and_the_backlog_bounded() {
         let counts = model.load(rng, 30, 300, cost);
         let story = format!("seed {seed}: one in {one_in}, {speeds:?}, {counts:?}");
         let total = model.nodes[0].totals.all;
-        assert!(total.time >= Duration::from_secs(21), "{total:?}, {story}");
+        assert!(Duration::from_nanos(total.nanos) >= Duration::from_secs(21), "{total:?}, {story}");
         assert!(counts.timed_out <= counts.acknowledged / 4, "{story}");
         assert!(counts.backlog_max < 2 * TIMEOUT, "{story}");
     }

@@ -279,13 +279,25 @@ impl ApplyInbox {
     }
 
     /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.
-    pub(super) async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, String> {
+    pub(super) fn drive<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Result<T, String>> {
+        self.drive_from(self.clock.now(), work)
+    }
+
+    /// Like [`ApplyInbox::drive`], for a caller that has just read the clock.
+    pub(super) async fn drive_from<T>(
+        &mut self,
+        now: Time,
+        work: impl Future<Output = T>,
+    ) -> Result<T, String> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         if core::mem::replace(&mut self.may_have_woken, true) {
             release_woken_task();
         }
 
-        self.shared.set_call_started(Some(self.clock.now()));
+        self.shared.set_call_started(Some(now));
         loop {
             tokio::select! {
                 biased;

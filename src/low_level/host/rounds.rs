@@ -8,6 +8,7 @@
 //!
 //! - Drivers are stepped in the order in which they were woken, each by one runner at a time.
 //! - There is a runner whenever the queue is not empty.
+//! - At most one runner waits for work, and only while there is a driver.
 //! - Every round ends with a flush. [`Rounds::check`] flushes for one that is stuck.
 
 use core::future::{Future, poll_fn};
@@ -71,6 +72,28 @@ struct State {
     has_progressed: bool,
     /// The start times of the rounds in progress.
     open_rounds: Vec<Instant>,
+    drivers: usize,
+    spare: Spare,
+}
+
+/// A runner that has found the queue empty. With one client, each step would otherwise spawn a task.
+#[derive(Default)]
+enum Spare {
+    #[default]
+    None,
+    Waiting(Waker),
+    /// It has been woken as a runner of this generation.
+    Called(u64),
+}
+
+impl Spare {
+    /// Returns the waker of the runner, if one waits.
+    fn call(&mut self, generation: u64) -> Option<Waker> {
+        let Self::Waiting(waker) = self else { return None };
+        let waker = core::mem::replace(waker, Waker::noop().clone());
+        *self = Self::Called(generation);
+        Some(waker)
+    }
 }
 
 /// One driver.
@@ -116,11 +139,19 @@ impl Task {
 }
 
 /// Drops a driver whose supervisor is dropped. Its own wakers would keep it alive.
-struct CancelOnDrop(Arc<Task>);
+struct CancelOnDrop(Arc<Task>, Arc<Rounds>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         lock(&self.0.future).take();
+
+        let mut state = lock(&self.1.state);
+        state.drivers -= 1;
+        if let (0, Spare::Waiting(waker)) = (state.drivers, &state.spare) {
+            let waker = waker.clone();
+            drop(state);
+            waker.wake();
+        }
     }
 }
 
@@ -150,11 +181,13 @@ impl Rounds {
     ) -> T {
         let (result_tx, result_rx) = oneshot::channel();
         let future = async move { drop(result_tx.send(driver.await)) };
-        let task = CancelOnDrop(Arc::new(Task {
+        let task = Arc::new(Task {
             future: Mutex::new(Some(Box::pin(future))),
             wakes: AtomicUsize::new(0),
             rounds: Arc::downgrade(&self),
-        }));
+        });
+        lock(&self.state).drivers += 1;
+        let task = CancelOnDrop(task, self);
 
         task.0.wake_by_ref();
         result_rx.await.expect("the task is dropped only after it has sent its result")
@@ -168,8 +201,12 @@ impl Rounds {
         {
             state.runners += 1;
             let generation = state.generation;
+            let spare = state.spare.call(generation);
             drop(state);
-            self.spawn_runner(generation);
+            match spare {
+                Some(waker) => waker.wake(),
+                None => self.spawn_runner(generation),
+            }
         }
     }
 
@@ -179,7 +216,7 @@ impl Rounds {
         spawn_boxed(prioritized(Arc::clone(self).run_rounds(generation)));
     }
 
-    async fn run_rounds(self: Arc<Self>, generation: u64) {
+    async fn run_rounds(self: Arc<Self>, mut generation: u64) {
         loop {
             self.outputs.hold();
             let (steps, delay) = self.step_queued();
@@ -190,10 +227,33 @@ impl Rounds {
                 yield_now().await;
             } else if self.is_runner_needed(generation) {
                 reschedule().await;
+            } else if let Some(called) = self.wait_as_spare().await {
+                generation = called;
             } else {
                 return;
             }
         }
+    }
+
+    /// Waits until a runner is needed, and returns its generation. Returns `None` if this one is not.
+    fn wait_as_spare(&self) -> impl Future<Output = Option<u64>> {
+        let mut is_spare = false;
+        poll_fn(move |cx| {
+            let mut state = lock(&self.state);
+            if !is_spare && !matches!(state.spare, Spare::None) {
+                return Poll::Ready(None);
+            }
+
+            match core::mem::take(&mut state.spare) {
+                Spare::Called(generation) => Poll::Ready(Some(generation)),
+                Spare::None | Spare::Waiting(_) if state.drivers == 0 => Poll::Ready(None),
+                Spare::None | Spare::Waiting(_) => {
+                    is_spare = true;
+                    state.spare = Spare::Waiting(cx.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
     }
 
     /// Steps the drivers that are queued now, until the round's time is up. Returns their number and
@@ -295,6 +355,24 @@ mod tests {
 
         lock(&rounds.state).generation += 1;
         assert!(tokio::time::timeout(Duration::from_secs(30), driver).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_runner_serves_all_steps_of_a_lone_driver_and_ends_with_it() {
+        let rounds = Rounds::new(Handle::current(), ());
+        let runners = rounds.run(async {
+            let mut runners = Vec::new();
+            for _ in 0..5 {
+                runners.push(tokio::task::id());
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            runners
+        });
+
+        let runners = runners.await;
+        assert_eq!(runners, [runners[0]; 5]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 8)]

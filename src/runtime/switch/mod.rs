@@ -152,8 +152,9 @@ impl Switch {
     /// Connects a replica. Any earlier one of its group must have dropped its port.
     pub(crate) fn connect(&self, format: &Format) -> (GroupPort, GroupLink) {
         let Format { group, replica, .. } = *format;
-        let notice = self.lock().add_route(format);
-        (GroupPort::new(self.clone(), group, replica), GroupLink::new(self.clone(), group, notice))
+        let flags = self.lock().add_route(format);
+        let port = GroupPort::new(self.clone(), group, replica, Arc::clone(&flags));
+        (port, GroupLink::new(self.clone(), group, flags))
     }
 
     pub(crate) fn is_connected(&self, group: GroupId) -> bool {

@@ -1,7 +1,7 @@
 //! A group's two ends of the switch: its transport, and its view of the host.
 
-use core::sync::atomic::{AtomicBool, Ordering};
-use core::task::{Context, Poll};
+use core::sync::atomic::Ordering;
+use core::task::{Context, Poll, Waker};
 use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId};
@@ -10,6 +10,7 @@ use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent
 
 use crate::base::links::Links;
 use crate::runtime::switch::Switch;
+use crate::runtime::switch::route::Flags;
 use crate::runtime::wire::envelope::Envelope;
 use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::liveness::Liveness;
@@ -26,18 +27,28 @@ pub(crate) struct GroupPort {
     replica: ReplicaId,
     /// A transport may rely on a poll after each send.
     has_sent: bool,
+    flags: Arc<Flags>,
+    /// The waker that the route has.
+    waker: Waker,
     counters: TransportCounters,
     /// Whether to report the shared transport's counters in place of the group's own.
     pub(crate) counts_all_groups: bool,
 }
 
 impl GroupPort {
-    pub(super) fn new(switch: Switch, group: GroupId, replica: ReplicaId) -> Self {
+    pub(super) fn new(
+        switch: Switch,
+        group: GroupId,
+        replica: ReplicaId,
+        flags: Arc<Flags>,
+    ) -> Self {
         Self {
             switch,
             group,
             replica,
             has_sent: false,
+            flags,
+            waker: Waker::noop().clone(),
             counters: TransportCounters::default(),
             counts_all_groups: false,
         }
@@ -95,6 +106,13 @@ impl Transport for GroupPort {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
+        // Most polls find nothing, and all groups of the host compete for the lock.
+        let may_have_events = self.has_sent || self.flags.may_have_events.load(Ordering::Acquire);
+        if !may_have_events && self.waker.will_wake(cx.waker()) {
+            return Poll::Pending;
+        }
+
+        self.waker.clone_from(cx.waker());
         let mut state = self.switch.lock();
         if core::mem::take(&mut self.has_sent) {
             state.pump();
@@ -195,24 +213,24 @@ pub(crate) struct HostView {
 pub(crate) struct GroupLink {
     switch: Switch,
     group: GroupId,
-    notice: Arc<AtomicBool>,
+    flags: Arc<Flags>,
 }
 
 impl GroupLink {
-    pub(super) fn new(switch: Switch, group: GroupId, notice: Arc<AtomicBool>) -> Self {
-        Self { switch, group, notice }
+    pub(super) fn new(switch: Switch, group: GroupId, flags: Arc<Flags>) -> Self {
+        Self { switch, group, flags }
     }
 
     /// Returns whether [`GroupLink::look`] may report a change. Poll the group's transport first,
     /// which registers the waker.
     pub(crate) fn has_notice(&self) -> bool {
-        self.notice.load(Ordering::Acquire)
+        self.flags.notice.load(Ordering::Acquire)
     }
 
     /// Returns whether the host is draining, if that may have changed. For a main group, which does
     /// not [look](GroupLink::look).
     pub(crate) fn take_drain_notice(&self) -> Option<bool> {
-        let has_notice = self.has_notice() && self.notice.swap(false, Ordering::AcqRel);
+        let has_notice = self.has_notice() && self.flags.notice.swap(false, Ordering::AcqRel);
         has_notice.then(|| self.switch.is_draining())
     }
 
@@ -251,7 +269,7 @@ impl GroupLink {
         let mut guard = self.switch.lock();
         let state = &mut *guard;
         let now = state.clock.now();
-        self.notice.store(false, Ordering::Release);
+        self.flags.notice.store(false, Ordering::Release);
         let Some(route) = state.routes.get_mut(&self.group) else { return HostView::default() };
         if core::mem::take(&mut route.is_quiescent) {
             state.quiescent -= 1;

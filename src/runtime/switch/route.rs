@@ -25,6 +25,15 @@ pub(super) struct RoutePeer {
     pub(super) stopped_in: Option<Incarnation>,
 }
 
+/// What a group's driver reads in each turn, without the switch's lock. Changed only under that lock.
+#[derive(Debug)]
+pub(super) struct Flags {
+    /// Set when the driver must look at the state of its host and peers.
+    pub(super) notice: AtomicBool,
+    /// Clear only while polling the route would give nothing.
+    pub(super) may_have_events: AtomicBool,
+}
+
 /// A group's queue of events and its peers.
 #[derive(Debug)]
 pub(super) struct Route {
@@ -33,8 +42,7 @@ pub(super) struct Route {
     pub(super) inbox: VecDeque<TransportEvent>,
     /// The waker of the group's driver.
     pub(super) waker: Waker,
-    /// Set when the driver must look at the state of its host and peers.
-    pub(super) notice: Arc<AtomicBool>,
+    pub(super) flags: Arc<Flags>,
     /// The group's other members, and any other replica that has sent it a frame. Of the replicas
     /// on one host, only the latest is kept.
     pub(super) peers: Vec<RoutePeer>,
@@ -53,7 +61,7 @@ impl Route {
             replica,
             inbox: VecDeque::new(),
             waker: Waker::noop().clone(),
-            notice: Arc::default(),
+            flags: Arc::new(Flags { notice: false.into(), may_have_events: true.into() }),
             peers: Vec::new(),
             links_seen: None,
             is_quiescent: false,
@@ -88,6 +96,7 @@ impl Route {
 
         self.peers.push(RoutePeer { id, host, link: None, stopped_in: None });
         self.links_seen = None;
+        self.mark_events();
         true
     }
 
@@ -129,11 +138,18 @@ impl Route {
 
     pub(super) fn push(&mut self, event: TransportEvent) {
         self.inbox.push_back(event);
+        self.mark_events();
         self.waker.wake_by_ref();
     }
 
+    /// Makes the driver's next poll take the lock. It does not wake the driver.
+    pub(super) fn mark_events(&self) {
+        self.flags.may_have_events.store(true, Ordering::Release);
+    }
+
     pub(super) fn notify(&self) {
-        self.notice.store(true, Ordering::Release);
+        self.flags.notice.store(true, Ordering::Release);
+        self.mark_events();
         self.waker.wake_by_ref();
     }
 }

@@ -1,6 +1,6 @@
 //! The switch's state, and its handling of transport events and timers.
 
-use core::sync::atomic::AtomicBool;
+use core::sync::atomic::Ordering;
 use core::task::{Context, Poll, Waker};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::base::links::Links;
 use crate::runtime::switch::calls::Calls;
 use crate::runtime::switch::lanes::Lanes;
 use crate::runtime::switch::pacer::Pacer;
-use crate::runtime::switch::route::{Link, Route};
+use crate::runtime::switch::route::{Flags, Link, Route};
 use crate::runtime::switch::{QUEUED_BYTES_MAX, SwitchOptions};
 use crate::runtime::wire::call_frame::CallFrame;
 use crate::runtime::wire::envelope::Envelope;
@@ -432,6 +432,8 @@ impl State {
     /// Tells the groups that have this peer, or all groups, to look at their host again.
     pub(super) fn notify_groups(&mut self, peer: Option<ReplicaId>) {
         for (group, route) in &self.routes {
+            // A quiescent group that waits for the pacer must see a changed link if a request wakes it.
+            route.mark_events();
             if peer.is_none_or(|id| route.peer_on(id).is_some()) {
                 Self::notify_route(&mut self.pacer, *group, route, peer);
             }
@@ -460,7 +462,12 @@ impl State {
         let route = self.routes.get_mut(&group)?;
         route.waker.clone_from(waker);
         route.update_links(self.link_changes, |id| link_of(&self.peers, id));
-        let event = route.inbox.pop_front()?;
+        let event = route.inbox.pop_front();
+        // A closed switch has its end to report.
+        let has_more = !route.inbox.is_empty() || self.transport.is_none();
+        route.flags.may_have_events.store(has_more, Ordering::Release);
+
+        let event = event?;
         self.release(&event);
         Some(event)
     }
@@ -475,15 +482,15 @@ impl State {
         }
     }
 
-    pub(super) fn add_route(&mut self, format: &Format) -> Arc<AtomicBool> {
+    pub(super) fn add_route(&mut self, format: &Format) -> Arc<Flags> {
         let mut route = Route::new(format.replica);
         route.add_members(self.replica, format.membership.members());
-        let notice = Arc::clone(&route.notice);
+        let flags = Arc::clone(&route.flags);
         assert!(
             self.routes.insert(format.group, route).is_none(),
             "a group has one replica at a time"
         );
-        notice
+        flags
     }
 
     /// Removes a group that has stopped, and tells its peers. Rule Z5.

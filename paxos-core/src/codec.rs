@@ -140,7 +140,26 @@ impl Writer {
 
 /// Encodes a message as chunks that share its values' buffers.
 pub fn encode(message: &Message) -> Vec<Bytes> {
-    write(message, Vec::with_capacity(256)).finish()
+    write(message, Vec::with_capacity(first_chunk_len(&message.body))).finish()
+}
+
+/// Exact for the messages of every slot, because `Bytes` allocates again for a buffer with room to spare.
+fn first_chunk_len(body: &Body) -> usize {
+    const BALLOT_AND_NUMBER_LEN: usize = 18;
+
+    let rest = if let Body::Accept(Accept { values, .. }) = body
+        && let [value] = &values[..]
+    {
+        let copied = Some(value.encoded_len()).filter(|len| *len < CHUNK_MIN);
+        size_of::<u64>() + size_of::<u32>() + VALUE_HEADER_LEN + copied.unwrap_or(0)
+    } else if let Body::Accepted(_) = body {
+        size_of::<u64>()
+    } else if let Body::Commit(_) | Body::Confirm(_) | Body::Confirmed(_) = body {
+        0
+    } else {
+        return 256;
+    };
+    HEADER_LEN + BALLOT_AND_NUMBER_LEN + rest
 }
 
 /// Encodes a message into `buffer` and decodes it again. The encoding stays in `buffer`.
@@ -361,10 +380,12 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
     fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         self.rest.split_off(..len).ok_or(DecodeError::Truncated)
     }
 
+    #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
         self.rest = rest;
@@ -373,34 +394,42 @@ impl<'a> Reader<'a> {
 
     /// Splits off a reader for the next `len` bytes, so that several fields need only one length
     /// check.
+    #[inline]
     fn fixed(&mut self, len: usize) -> Result<Self, DecodeError> {
         self.take(len).map(|rest| Self { rest })
     }
 
+    #[inline]
     fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(|[byte]: [u8; 1]| byte)
     }
 
+    #[inline]
     fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
+    #[inline]
     fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
+    #[inline]
     fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
+    #[inline]
     fn slot(&mut self) -> Result<Slot, DecodeError> {
         self.u64().map(Slot::new)
     }
 
+    #[inline]
     fn replica(&mut self) -> Result<ReplicaId, DecodeError> {
         self.u16().map(ReplicaId::new)
     }
 
+    #[inline]
     fn incarnation(&mut self) -> Result<Incarnation, DecodeError> {
         self.u64().map(Incarnation::from_bits)
     }
@@ -409,6 +438,7 @@ impl<'a> Reader<'a> {
         self.array().map(|bytes| SessionId::new(u128::from_le_bytes(bytes)))
     }
 
+    #[inline]
     fn ballot(&mut self) -> Result<Ballot, DecodeError> {
         let round = self.u64()?;
         Ok(Ballot::new(round, self.replica()?))
@@ -424,6 +454,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     fn zeros(&mut self, len: usize, field: &'static str) -> Result<(), DecodeError> {
         if self.take(len)?.iter().any(|byte| *byte != 0) {
             return Err(DecodeError::Field(field));

@@ -22,6 +22,7 @@ use crate::close::Close;
 use crate::endpoint::Purpose;
 use crate::frames::Assembler;
 use crate::pin::pin_of_proven;
+use crate::queue::Chunks;
 use crate::tcp;
 use crate::tls::ALPN_BULK;
 use crate::wire::Code;
@@ -186,7 +187,7 @@ pub(crate) fn certificates_of(
 
 impl SendStream {
     /// Writes all chunks in order.
-    pub(crate) async fn write(&mut self, mut chunks: Vec<Bytes>) -> Result<(), Close> {
+    pub(crate) async fn write(&mut self, mut chunks: Chunks) -> Result<(), Close> {
         match self {
             Self::Quic(stream, connection) => {
                 let written = stream.write_all_chunks(&mut chunks).await;
@@ -195,7 +196,7 @@ impl SendStream {
                     None => Close::lost(error.to_string()),
                 })
             }
-            Self::Tcp(stream) => stream.write(chunks).await,
+            Self::Tcp(stream) => stream.write(chunks.into_vec()).await,
         }
     }
 }

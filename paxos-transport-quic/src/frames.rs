@@ -7,10 +7,9 @@
 //! - Frames are copied, so none keeps a network buffer alive. Small frames that arrive together
 //!   share one buffer of limited size, and a large frame has its own.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use paxos_core::port::Channel;
+use smallvec::SmallVec;
 
 use crate::wire::{self, HEADER_LEN, Header, WireError};
 
@@ -21,6 +20,9 @@ const GROUP_MAX: usize = 16 * 1024;
 /// The initial buffer size for a large frame.
 const LARGE_FIRST: usize = 64 * 1024;
 
+/// The frames that have arrived together.
+pub(crate) type Received = SmallVec<[(Channel, Bytes); 1]>;
+
 #[derive(Debug)]
 pub(crate) struct Assembler {
     frame_max: u32,
@@ -29,7 +31,7 @@ pub(crate) struct Assembler {
     group: Vec<u8>,
     /// The channel and end offset of each complete frame in `group`.
     ends: Vec<(Channel, usize)>,
-    frames: VecDeque<(Channel, Bytes)>,
+    frames: Received,
 }
 
 #[derive(Debug)]
@@ -51,7 +53,7 @@ impl Assembler {
             state: State::START,
             group: Vec::new(),
             ends: Vec::new(),
-            frames: VecDeque::new(),
+            frames: Received::new(),
         }
     }
 
@@ -95,7 +97,7 @@ impl Assembler {
 
                     if *missing == 0 {
                         let whole = (*channel, core::mem::take(buffer).into());
-                        self.frames.push_back(whole);
+                        self.frames.push(whole);
                         self.state = State::START;
                     }
                 }
@@ -113,7 +115,7 @@ impl Assembler {
     }
 
     /// Takes the complete frames, in order.
-    pub(crate) fn take(&mut self) -> VecDeque<(Channel, Bytes)> {
+    pub(crate) fn take(&mut self) -> Received {
         self.flush_group();
         core::mem::take(&mut self.frames)
     }
@@ -141,10 +143,12 @@ impl Assembler {
             return;
         };
 
-        let shared = Bytes::copy_from_slice(&self.group[..end]);
+        let mut rest = Bytes::copy_from_slice(&self.group[..end]);
         let mut start = 0;
+        self.frames.reserve(self.ends.len());
         for (channel, end) in self.ends.drain(..) {
-            self.frames.push_back((channel, shared.slice(start..end)));
+            // Unlike a slice, this allocates nothing for a frame that is alone.
+            self.frames.push((channel, rest.split_to(end - start)));
             start = end;
         }
         self.group.drain(..end);

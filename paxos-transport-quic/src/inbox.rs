@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use paxos_core::ids::ReplicaId;
-use paxos_core::port::{Channel, TransportEvent};
+use paxos_core::port::TransportEvent;
 use tokio::sync::Notify;
+
+use crate::frames::Received;
 
 /// The most refusals queued at once. Further ones are only counted, so unauthenticated peers cannot
 /// exhaust memory.
@@ -64,7 +65,7 @@ pub(crate) struct Gate(AtomicBool);
 #[derive(Debug)]
 struct Frames {
     from: ReplicaId,
-    rest: VecDeque<(Channel, Bytes)>,
+    rest: <Received as IntoIterator>::IntoIter,
     bytes: usize,
     credit: Arc<Credit>,
 }
@@ -138,14 +139,14 @@ impl Inbox {
         &self,
         gate: &Gate,
         from: ReplicaId,
-        frames: VecDeque<(Channel, Bytes)>,
+        frames: Received,
         credit: &Arc<Credit>,
     ) -> bool {
         // An empty frame costs memory as well.
         let bytes = frames.iter().map(|(_, bytes)| bytes.len() + 64).sum();
         credit.used.fetch_add(bytes, Ordering::AcqRel);
 
-        let frames = Frames { from, rest: frames, bytes, credit: Arc::clone(credit) };
+        let frames = Frames { from, rest: frames.into_iter(), bytes, credit: Arc::clone(credit) };
         let mut state = self.lock();
         let open = !gate.0.load(Ordering::Relaxed);
         if open {
@@ -189,7 +190,7 @@ impl Outlet {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
         loop {
             if let Some(current) = &mut self.current {
-                if let Some((channel, bytes)) = current.rest.pop_front() {
+                if let Some((channel, bytes)) = current.rest.next() {
                     let from = current.from;
                     let frame = TransportEvent::Frame { from, channel, bytes };
                     return Poll::Ready(Some(frame));
@@ -226,6 +227,9 @@ impl Outlet {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use paxos_core::port::Channel;
+
     use super::*;
 
     /// A link dialled from both sides has two readers, and one may still hold a batch when the link
@@ -237,7 +241,7 @@ mod tests {
         let gate = Gate::default();
         let credit = Credit::new(100);
         let peer = ReplicaId::new(2);
-        let frames = || VecDeque::from([(Channel::Core, Bytes::from_static(b"frame"))]);
+        let frames = || Received::from([(Channel::Core, Bytes::from_static(b"frame"))]);
         assert!(inbox.push_frames(&gate, peer, frames(), &credit));
 
         let down = TransportEvent::Down { peer, reason: "the link fell".to_owned() };

@@ -9,13 +9,14 @@ use paxos_core::value::Value;
 use crate::runtime::driver::Driver;
 use crate::runtime::driver::links::upgrade::FOUNDING;
 use crate::runtime::driver::requests::Proposing;
+use crate::runtime::mailbox::Values;
 use crate::runtime::status::{self, Progress, log_repair};
 use crate::types::error::StopReason;
 
 impl Driver {
     /// Carries out all pending outputs. Returns whether a slot was committed or the leader changed.
     pub(super) fn drain(&mut self, now: Time) -> bool {
-        let mut values = Vec::new();
+        let mut values = Values::new();
         while self.stop.is_none() {
             match self.replica.poll_output() {
                 Output::Send { to, ref message } => self.send(to, message, now),

@@ -3,7 +3,7 @@
 use paxos_core::ids::{Slot, Time};
 use paxos_core::port::DiskSpace;
 
-use crate::base::clock::Alarm;
+use crate::base::clock::{Alarm, earliest};
 use crate::runtime::driver::timing::Stretched;
 use crate::runtime::driver::{Changes, Driver};
 use crate::runtime::mailbox::{ApplyMsg, Source};
@@ -264,7 +264,7 @@ impl Driver {
             self.snapshots.wake_at(&self.env, is_quiescent, now),
             self.timer.close_by.map(poll_shutdown),
         ];
-        let Some(due) = deadlines.into_iter().flatten().min() else { return };
+        let Some(due) = earliest(deadlines) else { return };
         if self.timer.armed.is_none_or(|armed| due < armed) {
             self.timer.alarm.set(due);
             self.timer.source.mark_due();

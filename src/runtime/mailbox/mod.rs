@@ -25,6 +25,7 @@ use paxos_core::output::LoadTicket;
 use paxos_core::port::{DiskSpace, Loaded, SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use self::copies::{CopyEvent, CopyJob};
@@ -47,6 +48,9 @@ use crate::types::error::{
 };
 use crate::types::machine::{SnapshotStream, StateDigest};
 
+/// The values of one turn of the driver, by slot.
+pub(crate) type Values = SmallVec<[(Slot, Value); 1]>;
+
 /// A message from the driver to the apply task.
 #[derive(Debug)]
 pub(crate) enum ApplyMsg {
@@ -64,7 +68,7 @@ pub(crate) enum ApplyMsg {
     Read(Slot, Vec<Waiting>),
     /// Chosen values in order.
     Values {
-        values: Vec<(Slot, Value)>,
+        values: Values,
         /// The number of them that the replica has delivered. The rest are early (rule D8).
         #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "the simulator checks it"))]
         delivered: usize,
@@ -185,10 +189,13 @@ pub(crate) enum Control {
     Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
 }
 
+/// One for each batch of a write.
+pub(crate) type Proofs = SmallVec<[Durable; 1]>;
+
 /// A message from a worker to the driver.
 #[derive(Debug)]
 pub(crate) enum WorkerEvent {
-    Durable(Vec<Durable>, DiskSpace),
+    Durable(Proofs, DiskSpace),
     Loaded(LoadTicket, Loaded),
     /// The apply task's reply to [`ApplyMsg::Image`].
     Image(ImageResult),

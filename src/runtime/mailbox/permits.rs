@@ -132,11 +132,13 @@ impl Permit {
 
     /// Ends a step: returns a permit that is not in use, or leaves the line if the group has not
     /// asked again.
+    #[inline]
     pub(crate) fn settle(&mut self, is_in_use: bool) {
         match &mut self.state {
+            State::Unused => {}
             State::Held if is_in_use => {}
             State::Waiting { has_asked } if *has_asked => *has_asked = false,
-            State::Unused | State::Waiting { .. } | State::Held => self.release(),
+            State::Waiting { .. } | State::Held => self.release(),
         }
     }
 
@@ -168,6 +170,7 @@ impl Permit {
     }
 
     /// Returns the time at which the group may pass a stalled holder, if it is first in line.
+    #[inline]
     pub(crate) fn wake_at(&self) -> Option<Time> {
         let line = self.is_waiting().then(|| self.permits.line())?;
         line.is_first(self.group).then(|| line.granted_at.after(STALL))

@@ -27,7 +27,7 @@ fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
     sender.send(ApplyMsg::Proposed(Numbers { first: 1, count: 1 }, Slot::FIRST));
     assert_eq!(count(), 0);
 
-    sender.send(ApplyMsg::Values { values: Vec::new(), delivered: 0, wake: false });
+    sender.send(ApplyMsg::Values { values: Values::new(), delivered: 0, wake: false });
     assert_eq!(count(), 1);
     assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Ready(true));
     assert!(matches!(

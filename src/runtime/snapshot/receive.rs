@@ -500,6 +500,10 @@ impl Receiver {
         }
 
         self.is_applying = applied < committed;
+        if matches!(self.state, State::Idle) {
+            return;
+        }
+
         if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
             && meta.slot <= committed
         {

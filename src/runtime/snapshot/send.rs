@@ -163,7 +163,7 @@ impl Senders {
 
     /// Returns the next chunk to read, skipping peers that still have unsent frames.
     pub(crate) fn next(&mut self, now: Time) -> Option<Wanted> {
-        if !self.pace.is_free(now) {
+        if self.sessions.is_empty() || !self.pace.is_free(now) {
             return None;
         }
 

@@ -162,6 +162,10 @@ impl InTransit {
         self.frames.retain(|sent| *sent.slots.end() > slot);
     }
 
+    pub(crate) fn has_frames(&self) -> bool {
+        !self.frames.is_empty()
+    }
+
     /// Records that the peer has voted in `slot` or has committed it. It then needs no earlier
     /// frame, although one may still be on its way.
     pub(crate) fn on_reached(

@@ -13,6 +13,7 @@ use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::output::LoadTicket;
 use paxos_core::port::{Format, LoadRange, Recovered, SnapshotStore};
+use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::low_level::host::error::HostError;
@@ -74,7 +75,7 @@ impl Group {
 pub(super) struct GroupCommit {
     pub(super) batches: Vec<WriteBatch>,
     /// The groups in order, each with its number of batches.
-    pub(super) groups: Vec<(GroupId, usize)>,
+    pub(super) groups: SmallVec<[(GroupId, usize); 1]>,
     pub(super) bytes: usize,
 }
 

@@ -191,7 +191,7 @@ impl Attached {
     }
 
     fn submit(&mut self, write: Write) {
-        let mut jobs = vec![Job::Persist(vec![self.batches.batch(vec![write])])];
+        let mut jobs = vec![Job::Persist([self.batches.batch(vec![write])].into())];
         self.journal.submit(&mut jobs, &mut Vec::new());
     }
 

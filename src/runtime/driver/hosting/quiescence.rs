@@ -10,6 +10,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, Priority, ReplicaId, Time};
 use paxos_core::message::{Body, Heartbeat, Message};
 use paxos_core::replica::Replica;
+use smallvec::SmallVec;
 
 use super::{Deps, Hosted, Hosting};
 use crate::runtime::wire::quiescence::{Agreement, Due, Newest};
@@ -62,7 +63,7 @@ impl Hosting {
         }
 
         let agreements = &mut hosted.agreements;
-        let mut reaches = Vec::new();
+        let mut reaches = SmallVec::<[_; 4]>::new();
         let peers = deps.replica.peers();
         agreements.retain(|(id, _)| peers.contains(id));
 

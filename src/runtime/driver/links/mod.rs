@@ -22,6 +22,7 @@ use self::heartbeats::Heartbeats;
 use self::peer_config::PeerConfigs;
 use self::refusals::Refusal;
 use self::upgrade::Releases;
+use crate::base::clock::earliest;
 use crate::runtime::driver::Env;
 use crate::runtime::wire::backlog::Backlog;
 use crate::runtime::wire::frame::PeerConfig;
@@ -92,10 +93,7 @@ impl Links {
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {
-        [self.backlog.retry_at(), self.commit_delay.due(), self.releases.wake_at()]
-            .into_iter()
-            .flatten()
-            .min()
+        earliest([self.backlog.retry_at(), self.commit_delay.due(), self.releases.wake_at()])
     }
 
     pub(super) fn is_up(&self, peer: ReplicaId) -> bool {

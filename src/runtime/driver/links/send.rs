@@ -247,7 +247,7 @@ impl Links {
             return;
         };
 
-        if let Some(in_transit) = self.in_transit.get_mut(&from) {
+        if let Some(in_transit) = self.in_transit.get_mut(&from).filter(|sent| sent.has_frames()) {
             in_transit.on_reached(exchange_of(message), reached, timing.link_delay_max(), now);
         }
     }

@@ -12,7 +12,7 @@ use paxos_core::value::{CommandKind, Value};
 use super::Log;
 use crate::equal_states::audit::Marker;
 use crate::runtime::driver::Env;
-use crate::runtime::mailbox::PageRequest;
+use crate::runtime::mailbox::{PageRequest, Values};
 use crate::types::machine::catalog;
 
 /// The slots that were applied early, and the work that waits for their delivery.
@@ -49,12 +49,7 @@ impl Log {
     /// **D8** As an exception to D6, a leader may apply committed commands to a state that is only
     /// in memory. No snapshot, history digest or applied stream includes their slot until it is
     /// durable in the leader's own log or snapshot.
-    pub(super) fn add_early_values(
-        &mut self,
-        env: &Env,
-        replica: &Replica,
-        values: &mut Vec<(Slot, Value)>,
-    ) {
+    pub(super) fn add_early_values(&mut self, env: &Env, replica: &Replica, values: &mut Values) {
         let early = &mut self.early;
         // A crash would leave a state on disk ahead of the log, so only a state in memory may run
         // ahead (D8).

@@ -11,19 +11,18 @@ mod pages;
 
 use core::time::Duration;
 
-use paxos_core::durable::{Durable, WriteBatch};
+use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{Slot, Time};
 use paxos_core::output::LoadTicket;
 use paxos_core::port::{DiskSpace, LoadRange};
 use paxos_core::replica::Replica;
 use paxos_core::trace::Event;
-use paxos_core::value::Value;
 
 use self::early_apply::EarlyApply;
 use self::pages::Pages;
 use crate::runtime::driver::Env;
-use crate::runtime::mailbox::{ApplyMsg, WorkerEvent};
-use crate::runtime::worker::journal::{Job, Journal, WriteTracker};
+use crate::runtime::mailbox::{ApplyMsg, Proofs, Values, WorkerEvent};
+use crate::runtime::worker::journal::{Batches, Job, Journal, WriteTracker};
 
 pub(super) struct Log {
     journal: Journal,
@@ -82,7 +81,7 @@ impl Log {
 
     /// Queues an empty write. Only a write refreshes the disk space, and a full node makes no other.
     pub(super) fn probe_space(&mut self) {
-        self.jobs.push(Job::Persist(Vec::new()));
+        self.jobs.push(Job::Persist(Batches::new()));
     }
 
     pub(super) fn on_committed(&mut self, slot: Slot, bytes: usize) {
@@ -102,7 +101,7 @@ impl Log {
         self.disk.on_submit(now);
         match self.jobs.last_mut() {
             Some(Job::Persist(batches)) => batches.push(batch),
-            _ => self.jobs.push(Job::Persist(vec![batch])),
+            _ => self.jobs.push(Job::Persist([batch].into())),
         }
     }
 
@@ -116,7 +115,7 @@ impl Log {
         &mut self,
         env: &Env,
         replica: &mut Replica,
-        proofs: Vec<Durable>,
+        proofs: Proofs,
         disk_space: DiskSpace,
         now: Time,
     ) {
@@ -178,7 +177,7 @@ impl Log {
         &mut self,
         env: &Env,
         replica: &Replica,
-        mut values: Vec<(Slot, Value)>,
+        mut values: Values,
         may_apply_early: bool,
     ) -> bool {
         let delivered = values.len();

@@ -36,7 +36,11 @@ pub(super) struct Backlogs {
 }
 
 impl Backlogs {
+    #[inline]
     pub(super) fn wake_at(&self, now: Time) -> Option<Time> {
+        if self.until.is_empty() {
+            return Some(self.report_at).filter(|at| *at > now);
+        }
         self.until.values().copied().chain([self.report_at]).filter(|at| *at > now).min()
     }
 }
@@ -91,6 +95,10 @@ impl Requests {
     /// Returns whether every accept quorum has a voter with too long a backlog.
     pub(crate) fn awaits_quorum_backlog(&mut self, deps: &Deps<'_>, now: Time) -> bool {
         let until = &mut self.backlogs.until;
+        if until.is_empty() {
+            return false;
+        }
+
         until.retain(|_, until| *until > now);
         if until.keys().all(|id| *id == deps.env.id) {
             return false;

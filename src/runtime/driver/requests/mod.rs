@@ -20,6 +20,7 @@ use paxos_core::replica::Replica;
 use self::admission::Backlogs;
 use self::deadlines::Deadlines;
 use self::dispatch::ForwardedBatch;
+use crate::base::clock::earliest;
 use crate::runtime::driver::{ClockWatch, Env, Links, Log, Timing, client_id};
 use crate::runtime::pipeline::failover::Failover;
 use crate::runtime::pipeline::forward::{Forwarder, ReplayWindow};
@@ -136,10 +137,14 @@ impl Requests {
 
     /// Returns the next retry. One that is overdue waits for an event, and must not make the driver spin.
     pub(super) fn wake_at(&self, now: Time) -> Option<Time> {
-        let link = Some(self.queue.drain.link_retry_at());
-        let retries =
-            [self.queue.retry_at(), link, self.backlogs.wake_at(now), self.reads.wake_at()];
-        retries.into_iter().flatten().filter(|at| *at > now).chain(self.failover.due()).min()
+        let ahead = |at: Option<Time>| at.filter(|at| *at > now);
+        earliest([
+            ahead(self.queue.retry_at()),
+            ahead(Some(self.queue.drain.link_retry_at())),
+            self.backlogs.wake_at(now),
+            ahead(self.reads.wake_at()),
+            self.failover.due(),
+        ])
     }
 
     /// Ends the proposals that are committed, applied or not. Returns whether there were any.

@@ -150,13 +150,13 @@ impl Requests {
             return;
         }
 
+        if !self.reads.is_request_due(now) {
+            return;
+        }
         let leader = deps.env.leader.map(Ballot::leader);
         let Some(leader) = leader.filter(|leader| deps.links.is_up(*leader)) else {
             return;
         };
-        if !self.reads.is_request_due(now) {
-            return;
-        }
 
         let sequence = self.reads.begin_request(leader, now);
         self.ask_for_read_index(deps, leader, sequence, now);

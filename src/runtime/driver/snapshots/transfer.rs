@@ -10,6 +10,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
 use super::{Deps, Lack, Snapshots};
+use crate::base::clock::earliest;
 use crate::base::problem::Problem;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::mailbox::permits::Permit;
@@ -504,10 +505,7 @@ impl Snapshots {
 
     pub(crate) fn wake_at(&self, env: &Env, is_quiescent: bool, now: Time) -> Option<Time> {
         let record = self.records.as_ref().and_then(|schedule| schedule.wake_at());
-        [self.repair.wake_at(), record, self.transfers_wake_at(env, is_quiescent, now)]
-            .into_iter()
-            .flatten()
-            .min()
+        earliest([self.repair.wake_at(), record, self.transfers_wake_at(env, is_quiescent, now)])
     }
 
     fn transfers_wake_at(&self, env: &Env, is_quiescent: bool, now: Time) -> Option<Time> {
@@ -528,7 +526,6 @@ impl Snapshots {
         let is_in_line = sync_permit.or(self.make_permit.as_ref()).is_some_and(Permit::is_waiting);
         let trim = self.pending_trim.filter(|_| !is_in_line);
         let trim = trim.map(|_| now.after(env.config.heartbeat_interval));
-        let permits = self.make_permit.iter().chain(&self.receive_permit).chain(sync_permit);
         let times = [
             due,
             check,
@@ -536,9 +533,12 @@ impl Snapshots {
             self.senders.wake_at(),
             self.receiver.wake_at(),
             self.views.wake_at(),
+            self.make_permit.as_ref().and_then(Permit::wake_at),
+            self.receive_permit.as_ref().and_then(Permit::wake_at),
+            sync_permit.and_then(Permit::wake_at),
         ];
         // A past deadline is handled in the next step anyway.
-        times.into_iter().chain(permits.map(Permit::wake_at)).flatten().filter(|at| *at > now).min()
+        earliest(times.map(|at| at.filter(|at| *at > now)))
     }
 
     /// Ends the copies to and from a node that stops.

@@ -541,6 +541,8 @@ fn read(bytes: &[u8], keep: Keep) -> Result<Message, DecodeError> {
     Ok(Message { origin, body })
 }
 
+#[expect(clippy::inline_always, reason = "otherwise each body is copied twice")]
+#[inline(always)]
 fn decode_body(kind: u8, reader: &mut Reader, keep: Keep) -> Result<Body, DecodeError> {
     Ok(match kind {
         1 => Prepare { ballot: reader.ballot()?, from: reader.slot()? }.into(),

@@ -168,7 +168,10 @@ impl Storage for MemoryStorage {
         log.take(&batches, usize::MAX);
         drop(log);
         // In memory, a write is durable as soon as it is applied.
-        Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
+        let mut proofs = Vec::with_capacity(batches.len());
+        // `collect` would shrink the batches' buffer, which costs more than a new one.
+        proofs.extend(batches.into_iter().map(WriteBatch::into_durable));
+        Ok(proofs)
     }
 
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {

@@ -406,10 +406,6 @@ impl Driver {
     }
 
     pub(super) fn on_worker_events(&mut self, now: Time) {
-        if self.intake.worker_events.is_empty() {
-            return;
-        }
-
         let mut events = core::mem::take(&mut self.intake.worker_events);
         for event in events.drain(..) {
             match event {

@@ -271,7 +271,9 @@ impl Driver {
     fn step(&mut self, now: Time) {
         self.sync_with_host(now);
         self.on_events(now);
-        self.on_worker_events(now);
+        if !self.intake.worker_events.is_empty() {
+            self.on_worker_events(now);
+        }
         self.links.flush_backlog(&self.env, &self.replica, &self.timing, self.stop.is_none(), now);
         self.log.on_applied(&self.env, &mut self.replica, now);
         self.requests.measure_admission(deps!(self, requests), &self.progress, now);
@@ -287,7 +289,9 @@ impl Driver {
         if self.membership.has_queued_changes() {
             self.membership.begin_changes(deps!(self, membership, now), now);
         }
-        self.tend_comparisons(now);
+        if self.env.audit_subject().is_some() {
+            self.tend_comparisons(now);
+        }
         self.snapshots.tend_snapshots(deps!(self, snapshots), now);
         self.links.retry_announcements(&self.env, |peer| self.hosting.is_host(peer), now);
         if self.scheduler.has_schedule() {

@@ -92,13 +92,11 @@ impl Driver {
         }
     }
 
+    /// Only for a node that takes part in audits. Skips need those too.
     pub(super) fn tend_comparisons(&mut self, now: Time) {
         if let Some(slot) = self.comparisons.advance_skips(deps!(self, comparisons), now) {
             self.snapshots
                 .fail_sync_requests(&format!("the replica is stuck at a panic in {slot}"));
-        }
-        if self.env.audit_subject().is_none() {
-            return;
         }
 
         let is_verified = self.history.is_verified();

@@ -9,6 +9,7 @@
 //! - A report that asks for no reply is answered by at most a probe, and a binary search bounds
 //!   the number of probes.
 
+use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -75,6 +76,44 @@ impl Peer {
     }
 }
 
+/// Remembers that no peer needs attention, because each turn of the driver asks. Any change forgets it.
+#[derive(Debug, Default)]
+struct Peers {
+    by_id: BTreeMap<ReplicaId, Peer>,
+    are_settled: bool,
+}
+
+impl Peers {
+    /// Returns whether a node that has verified its history through `latest` owes no peer anything.
+    fn are_settled(&mut self, latest: Slot) -> bool {
+        if self.are_settled {
+            return true;
+        }
+
+        let is_agreed = |peer: &Peer| peer.conflict.is_none() && peer.knows_flags(true);
+        let deferred = self.values().filter_map(|peer| Some(peer.deferred.as_ref()?.0)).min();
+        let are_agreed = self.values().all(is_agreed);
+        // A deferred frame becomes due without any change here.
+        self.are_settled = are_agreed && deferred.is_none();
+        are_agreed && deferred.is_none_or(|slot| slot > latest)
+    }
+}
+
+impl Deref for Peers {
+    type Target = BTreeMap<ReplicaId, Peer>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.by_id
+    }
+}
+
+impl DerefMut for Peers {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.are_settled = false;
+        &mut self.by_id
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct HistoryCheck {
     chain: Chain,
@@ -83,7 +122,7 @@ pub(crate) struct HistoryCheck {
     unsaved: bool,
     /// The checkpoints of snapshots that peers have offered.
     offered: Checkpoints,
-    peers: BTreeMap<ReplicaId, Peer>,
+    peers: Peers,
     /// This node's committed slot when the leader last changed. Verification must reach it.
     target: Slot,
     verified: bool,
@@ -104,7 +143,7 @@ impl HistoryCheck {
             checkpoints,
             unsaved: false,
             offered: Checkpoints::default(),
-            peers: BTreeMap::new(),
+            peers: Peers::default(),
             target: committed,
             verified: false,
             ticked: Time::ZERO,
@@ -204,18 +243,12 @@ impl HistoryCheck {
     }
 
     /// Returns whether there is nothing to compare, report or store before the next tick.
-    pub(crate) fn is_quiet(&self) -> bool {
-        let latest = self.chain.latest().slot;
-        let is_settled = |peer: &Peer| {
-            peer.conflict.is_none()
-                && peer.deferred.is_none_or(|(slot, _)| slot > latest)
-                && peer.knows_flags(self.verified)
-        };
+    pub(crate) fn is_quiet(&mut self) -> bool {
         self.verified
             && !self.unsaved
             && self.outbox.is_empty()
             && self.new_conflicts.is_empty()
-            && self.peers.values().all(is_settled)
+            && self.peers.are_settled(self.chain.latest().slot)
     }
 
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: HistoryFrame) {

@@ -60,8 +60,8 @@ pub(crate) enum ApplyMsg {
     SentTo(Numbers, Option<Ballot>),
     /// Leaders below this ballot will no longer answer.
     Deposed(Ballot),
-    /// These requests were proposed in this slot and no other.
-    Proposed(Numbers, Slot),
+    /// These requests were proposed in this slot and no other, by the leader of this ballot.
+    Proposed(Numbers, Slot, Ballot),
     /// Fails these requests.
     Fail(Numbers, ClientError),
     /// These reads can be answered once this slot is applied.
@@ -110,7 +110,10 @@ impl ApplyMsg {
             }
             Self::SentTo(numbers, ballot) => list.waiters.sent_to(*numbers, *ballot),
             Self::Deposed(ballot) => list.waiters.depose(*ballot),
-            Self::Proposed(numbers, slot) => list.waiters.proposed(*numbers, *slot),
+            Self::Proposed(numbers, slot, ballot) => {
+                list.waiters.sent_to(*numbers, Some(*ballot));
+                list.waiters.proposed(*numbers, *slot);
+            }
             Self::Fail(numbers, error) => list.waiters.fail(*numbers, error),
             Self::Read(point, reads) => {
                 list.add_reads(*point, core::mem::take(reads));

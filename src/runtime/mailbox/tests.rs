@@ -4,9 +4,10 @@ use core::task::{Context, Poll};
 use std::sync::Arc;
 
 use futures::task::AtomicWaker;
-use paxos_core::ids::{Slot, Time};
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{ReplicaId, Slot, Time};
 
-use super::{ApplyMsg, Source, apply_queue};
+use super::{ApplyMsg, Source, Values, apply_queue};
 use crate::runtime::pipeline::admission::Load;
 use crate::runtime::pipeline::reply::tests::{counting_waker, try_recv};
 use crate::runtime::pipeline::reply::{self, Waiter};
@@ -24,7 +25,8 @@ fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
     assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Pending);
 
     sender.send(ApplyMsg::Register(1, Vec::new()));
-    sender.send(ApplyMsg::Proposed(Numbers { first: 1, count: 1 }, Slot::FIRST));
+    let ballot = Ballot::new(1, ReplicaId::new(1));
+    sender.send(ApplyMsg::Proposed(Numbers { first: 1, count: 1 }, Slot::FIRST, ballot));
     assert_eq!(count(), 0);
 
     sender.send(ApplyMsg::Values { values: Values::new(), delivered: 0, wake: false });

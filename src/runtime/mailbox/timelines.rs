@@ -32,8 +32,11 @@ impl Timelines {
                 let stage = if ballot.is_some() { Stage::Replicating } else { Stage::Queued };
                 self.awaiting(*numbers).for_each(|timeline| timeline.enter(stage));
             }
-            ApplyMsg::Proposed(numbers, slot) => {
-                self.awaiting(*numbers).for_each(|timeline| timeline.set_slot(*slot));
+            ApplyMsg::Proposed(numbers, slot, _) => {
+                for timeline in self.awaiting(*numbers) {
+                    timeline.enter(Stage::Replicating);
+                    timeline.set_slot(*slot);
+                }
             }
             ApplyMsg::Values { values, .. } if !self.0.is_empty() => {
                 for (slot, value) in values {

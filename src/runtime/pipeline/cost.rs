@@ -28,13 +28,16 @@ impl Work {
         }
     }
 
-    fn nanos_per_batch(self) -> u64 {
-        self.nanos / self.batches.max(1)
+    fn mean_batch(self) -> MeanBatch {
+        let batches = self.batches.max(1);
+        MeanBatch { nanos: self.nanos / batches, len: self.commands / batches }
     }
+}
 
-    fn batch_len(self) -> u64 {
-        self.commands / self.batches.max(1)
-    }
+#[derive(Clone, Copy, Debug, Default)]
+struct MeanBatch {
+    nanos: u64,
+    len: u64,
 }
 
 pub(super) fn divide(time: Duration, count: u64) -> Duration {
@@ -58,7 +61,7 @@ pub(super) struct Cost {
     periods: [Work; 2],
     /// The work of those periods, as of the last sample.
     recent: Work,
-    last_sample: Work,
+    last_sample: MeanBatch,
     /// The last estimates of the time that a batch takes whatever its length.
     overheads: [u64; 3],
     /// The start of the current span, and the total then.
@@ -83,7 +86,7 @@ impl Cost {
     }
 
     fn on_growth(&mut self, total: Work, now: Time) {
-        self.estimate_overhead(total.since(self.total));
+        self.estimate_overhead(total.since(self.total).mean_batch());
         self.total = total;
         self.recent = total.since(self.periods[0]);
 
@@ -98,19 +101,18 @@ impl Cost {
 
     /// Extrapolates two batches of different lengths to an empty one. A state machine that syncs a
     /// file for each batch would otherwise get ever shorter ones, at an ever higher cost per command.
-    fn estimate_overhead(&mut self, sample: Work) {
+    fn estimate_overhead(&mut self, sample: MeanBatch) {
         let last = core::mem::replace(&mut self.last_sample, sample);
-        let is_shorter = sample.batch_len() < last.batch_len();
+        let is_shorter = sample.len < last.len;
         let (short, long) = if is_shorter { (sample, last) } else { (last, sample) };
 
-        if short.commands > 0 && long.batch_len() >= 2 * short.batch_len() {
-            let extra = long.nanos_per_batch().saturating_sub(short.nanos_per_batch());
-            let marginal = extra / (long.batch_len() - short.batch_len()).max(1);
-            let overhead =
-                short.nanos_per_batch().saturating_sub(marginal.saturating_mul(short.batch_len()));
+        if short.len > 0 && long.len >= 2 * short.len {
+            let extra = long.nanos.saturating_sub(short.nanos);
+            let marginal = extra / (long.len - short.len);
+            let overhead = short.nanos.saturating_sub(marginal.saturating_mul(short.len));
             self.overheads = [self.overheads[1], self.overheads[2], overhead.min(OVERHEAD_MAX)];
         }
-        self.overheads = self.overheads.map(|overhead| overhead.min(sample.nanos_per_batch()));
+        self.overheads = self.overheads.map(|overhead| overhead.min(sample.nanos));
     }
 
     /// Leaves out the overhead, but at most half of the time, in case that estimate is wrong. Returns
@@ -126,7 +128,7 @@ impl Cost {
     }
 
     pub(super) fn per_batch(&self) -> u64 {
-        self.recent.nanos_per_batch()
+        self.recent.mean_batch().nanos
     }
 
     /// Returns the lowest estimate, because one slow command among cheap ones looks like an overhead.

@@ -22,6 +22,11 @@ impl Variant {
 /// A number of commands for each variant.
 pub(super) type Counts = [u32; VARIANTS];
 
+/// Returns the indexes of the variants that have commands.
+pub(super) fn used(counts: &Counts) -> impl Iterator<Item = usize> {
+    (0..VARIANTS).filter(|index| counts[*index] > 0)
+}
+
 pub(super) fn add(sum: &mut Counts, more: &Counts) {
     for (sum, more) in sum.iter_mut().zip(more) {
         *sum = sum.saturating_add(*more);

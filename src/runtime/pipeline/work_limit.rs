@@ -19,7 +19,7 @@ use core::time::Duration;
 use paxos_core::ids::Time;
 
 use crate::runtime::pipeline::cost::{Cost, OVERHEAD_MAX, nanos};
-use crate::runtime::pipeline::variants::{Counts, Variant};
+use crate::runtime::pipeline::variants::{self, Counts, Variant};
 use crate::types::metrics::apply_time::Totals;
 
 /// The work in one batch. Replies and reads wait for the end of a batch.
@@ -105,11 +105,12 @@ impl WorkLimit {
 
     /// Ends a batch, with which `in_flight` are in flight.
     pub(super) fn on_batch(&mut self, in_flight: Counts) -> Trial {
-        let windows = core::array::from_fn(|index| {
+        let mut windows = Counts::default();
+        for index in variants::used(&in_flight) {
             let is_full = in_flight[index] >= self.window(index);
             let growth = if is_full { self.step.min(GROWTH_MAX) } else { HEADROOM };
-            in_flight[index].saturating_mul(growth)
-        });
+            windows[index] = in_flight[index].saturating_mul(growth);
+        }
 
         self.batches += 1;
         self.update();
@@ -132,10 +133,10 @@ impl WorkLimit {
         let growth_max = if is_overloaded { HEADROOM } else { GROWTH_MAX };
         let growth_max = count_in(GROWN_WORK_MAX, work).clamp(1, growth_max.into()) as u32;
 
-        for (index, earned) in self.earned[1].iter_mut().enumerate() {
+        for index in variants::used(&trial.in_flight) {
             let largest = trial.in_flight[index].saturating_mul(growth_max);
             let window = if has_waited_long { largest } else { largest.min(trial.windows[index]) };
-            *earned = window.max(*earned);
+            self.earned[1][index] = window.max(self.earned[1][index]);
         }
     }
 

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::port::{Frame, Lane, Sent, Transport};
 
+use crate::runtime::wire::offer::offer;
+
 /// A larger frame fills datagrams by itself. Every transport carries frames of this size.
 const COLLECTED_FRAME_BYTES_MAX: usize = 4096;
 /// The collected frames are sent before the round's end once they reach this size.
@@ -30,6 +32,16 @@ pub(super) struct Lanes {
     collected_bytes: usize,
 }
 
+/// A frame must not overtake those that wait.
+fn offer_unless_full(
+    full: &BTreeMap<Lane, Waiting>,
+    transport: &mut dyn Transport,
+    to: ReplicaId,
+    frame: Frame,
+) -> Result<Sent, Frame> {
+    if full.contains_key(&frame.lane) { Err(frame) } else { offer(transport, to, frame) }
+}
+
 impl Lanes {
     pub(super) fn can_collect(&self, frame: &Frame) -> bool {
         frame.len() <= COLLECTED_FRAME_BYTES_MAX
@@ -48,9 +60,7 @@ impl Lanes {
             if frame.lane == Lane::Control {
                 // Control frames are never held. The protocol repeats them.
                 let _ = transport.send(to, frame);
-            } else if self.full.contains_key(&frame.lane)
-                || transport.send(to, frame.clone()) == Sent::Full
-            {
+            } else if let Err(frame) = offer_unless_full(&self.full, transport, to, frame) {
                 let waiting = self.full.entry(frame.lane).or_default();
                 waiting.groups.entry(group).or_default();
                 waiting.frames.push_back((group, frame));
@@ -70,12 +80,10 @@ impl Lanes {
         if frame.lane == Lane::Control {
             return transport.send(to, frame);
         }
-        if !self.full.contains_key(&frame.lane) {
-            let sent = transport.send(to, frame.clone());
-            if sent != Sent::Full {
-                return sent;
-            }
-        }
+        let frame = match offer_unless_full(&self.full, transport, to, frame) {
+            Ok(sent) => return sent,
+            Err(frame) => frame,
+        };
         let waiting = self.full.entry(frame.lane).or_default();
         if let Some(was_refused) = waiting.groups.get_mut(&group) {
             *was_refused = true;

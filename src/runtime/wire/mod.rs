@@ -9,6 +9,7 @@ pub(crate) mod frame;
 pub(crate) mod in_transit;
 pub(crate) mod link_load;
 pub(crate) mod liveness;
+pub(crate) mod offer;
 pub(crate) mod payload;
 pub(crate) mod promise_pages;
 pub(crate) mod quiescence;

@@ -162,7 +162,9 @@ impl Approvals {
         }
         let checker = deps.env.shared.checker.get().filter(|_| !is_waiting).cloned();
         let Some(checker) = checker else {
-            arrived.splice(..0, self.drain());
+            if !self.is_empty() {
+                arrived.splice(..0, self.drain());
+            }
             return;
         };
         self.forget_outdated_approvals(deps, &checker, now);

@@ -218,8 +218,7 @@ impl Requests {
     fn report_slot(&mut self, env: &Env, numbers: Numbers, slot: Slot, ballot: Ballot) {
         if numbers.count > 0 {
             self.queue.drain.on_proposed(numbers.first, slot);
-            env.apply_tx.send(ApplyMsg::SentTo(numbers, Some(ballot)));
-            env.apply_tx.send(ApplyMsg::Proposed(numbers, slot));
+            env.apply_tx.send(ApplyMsg::Proposed(numbers, slot, ballot));
         }
     }
 

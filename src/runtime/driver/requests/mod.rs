@@ -150,7 +150,7 @@ impl Requests {
     /// Ends the proposals that are committed, applied or not. Returns whether there were any.
     pub(super) fn end_committed_rounds(&mut self, env: &Env, committed: Slot, now: Time) -> bool {
         self.queue.drain.on_committed(committed, now);
-        self.end_rounds(env, committed, now)
+        !self.rounds.is_empty() && self.end_rounds(env, committed, now)
     }
 
     pub(super) fn on_new_leader(

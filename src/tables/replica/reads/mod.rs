@@ -26,7 +26,6 @@ use tokio::time::{Instant, sleep};
 use self::reader::Reader;
 use crate::app::{Answer, QueryHandler, Read};
 use crate::base::blocking::spawn_blocking;
-use crate::base::task::spawn_boxed;
 use crate::tables::api::view::View;
 use crate::tables::storage::disk_reads::StallWatch;
 use crate::types::machine::{QueryCallers, QueryFailure};
@@ -182,7 +181,7 @@ impl ReadBatch {
         let work = Arc::clone(&self.work);
         #[cfg(feature = "sim")]
         if paxos_env::is_simulated() {
-            return drop(spawn_boxed(reader.run_simulated(work)));
+            return drop(crate::base::task::spawn_boxed(reader.run_simulated(work)));
         }
         drop(spawn_blocking(move || reader.run(&work)));
     }

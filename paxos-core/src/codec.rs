@@ -143,7 +143,8 @@ pub fn encode(message: &Message) -> Vec<Bytes> {
     write(message, Vec::with_capacity(first_chunk_len(&message.body))).finish()
 }
 
-/// Exact for the messages of every slot, because `Bytes` allocates again for a buffer with room to spare.
+/// Exact for the messages that each slot causes, because `Bytes` allocates again if a buffer has room
+/// to spare.
 fn first_chunk_len(body: &Body) -> usize {
     const BALLOT_AND_NUMBER_LEN: usize = 18;
 

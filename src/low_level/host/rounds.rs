@@ -65,7 +65,7 @@ pub(super) struct Rounds {
 #[derive(Default)]
 struct State {
     queue: VecDeque<(Arc<Task>, Instant)>,
-    /// The number of runners of the current generation. Older ones end after their next round.
+    /// The number of runners of the current generation. Older ones stop after their next round.
     runners: usize,
     generation: u64,
     /// Whether a driver has left the queue since the last check.
@@ -235,7 +235,8 @@ impl Rounds {
         }
     }
 
-    /// Waits until a runner is needed, and returns its generation. Returns `None` if this one is not.
+    /// Waits until a runner is needed, and returns its generation. Returns `None` if there is
+    /// already a spare, or no driver.
     fn wait_as_spare(&self) -> impl Future<Output = Option<u64>> {
         let mut is_spare = false;
         poll_fn(move |cx| {

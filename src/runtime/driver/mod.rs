@@ -269,7 +269,9 @@ impl Driver {
 
     /// Handles all collected inputs.
     fn step(&mut self, now: Time) {
-        self.sync_with_host(now);
+        if self.env.shares_transport() {
+            self.sync_with_host(now);
+        }
         self.on_events(now);
         if !self.intake.worker_events.is_empty() {
             self.on_worker_events(now);
@@ -315,8 +317,10 @@ impl Driver {
         self.leadership.settle_transfer(&self.replica, now);
         self.membership.update_transport_members(&self.env, &self.replica, &mut self.links);
         self.tend(now);
-        self.hosting.slow_timers_if_steady(deps!(self, hosting), &self.log, &self.history, now);
-        self.quiesce_if_idle(now);
+        if self.env.is_hosted {
+            self.hosting.slow_timers_if_steady(deps!(self, hosting), &self.log, &self.history, now);
+            self.quiesce_if_idle(now);
+        }
         self.publish(now);
         self.membership.settle_changes(&self.replica);
     }

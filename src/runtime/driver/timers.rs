@@ -92,7 +92,7 @@ impl Driver {
         }
     }
 
-    /// Only for a node that takes part in audits. Skips need those too.
+    /// Call it only if the node takes part in audits, without which there are no skips.
     pub(super) fn tend_comparisons(&mut self, now: Time) {
         if let Some(slot) = self.comparisons.advance_skips(deps!(self, comparisons), now) {
             self.snapshots

@@ -80,13 +80,13 @@ impl Peer {
 #[derive(Debug, Default)]
 struct Peers {
     by_id: BTreeMap<ReplicaId, Peer>,
-    are_settled: bool,
+    stay_settled: bool,
 }
 
 impl Peers {
     /// Returns whether a node that has verified its history through `latest` owes no peer anything.
     fn are_settled(&mut self, latest: Slot) -> bool {
-        if self.are_settled {
+        if self.stay_settled {
             return true;
         }
 
@@ -94,7 +94,7 @@ impl Peers {
         let deferred = self.values().filter_map(|peer| Some(peer.deferred.as_ref()?.0)).min();
         let are_agreed = self.values().all(is_agreed);
         // A deferred frame becomes due without any change here.
-        self.are_settled = are_agreed && deferred.is_none();
+        self.stay_settled = are_agreed && deferred.is_none();
         are_agreed && deferred.is_none_or(|slot| slot > latest)
     }
 }
@@ -109,7 +109,7 @@ impl Deref for Peers {
 
 impl DerefMut for Peers {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.are_settled = false;
+        self.stay_settled = false;
         &mut self.by_id
     }
 }

@@ -48,7 +48,8 @@ pub(super) fn multiply(time: Duration, count: u64) -> Duration {
     Duration::from_nanos(nanos(time).saturating_mul(count))
 }
 
-/// Each slot updates the estimates, and arithmetic on a [`Duration`] would cost several times as much.
+/// Returns the nanoseconds of a constant or a measured time. Each slot updates the estimates, and
+/// arithmetic on a [`Duration`] would cost several times as much.
 pub(super) const fn nanos(time: Duration) -> u64 {
     time.as_nanos() as u64
 }

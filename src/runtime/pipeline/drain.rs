@@ -345,6 +345,7 @@ impl Drain {
     }
 
     /// Records the applied slot, and the apply task's totals, which must include that slot.
+    #[inline]
     pub(crate) fn on_applied(&mut self, applied: Slot, totals: Totals, now: Time) {
         self.work.on_work(totals, now);
         if core::mem::replace(&mut self.applied, applied) != applied {

@@ -156,6 +156,7 @@ impl WorkLimit {
     }
 
     /// Records the apply task's totals, and forgets what is no longer recent.
+    #[inline]
     pub(super) fn on_work(&mut self, totals: Totals, now: Time) {
         let period = PERIOD + self.latency;
         let elapsed = now.nanos().saturating_sub(self.period_began.nanos());

@@ -1,4 +1,4 @@
-//! Frames and stop notices of the earlier replicas on a host.
+//! What reaches a group's port: the changes of links, but nothing of the earlier replicas on a host.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use core::task::Waker;
@@ -10,6 +10,7 @@ use paxos_core::port::{Channel, Frame, Lane, Sent, TransportEvent};
 use super::*;
 use crate::base::clock::CoarseClock;
 use crate::low_level::memory_transport::MemoryNetwork;
+use crate::runtime::pipeline::reply::tests::counting_waker;
 use crate::runtime::wire::switch_frame::{HostHeartbeat, Stopped, SwitchFrame};
 use crate::types::cluster::replica_ids::{RETURNED_ID_MIN, member_on};
 
@@ -20,7 +21,10 @@ const RETURNED: ReplicaId = RETURNED_ID_MIN;
 const INCARNATION: Incarnation = Incarnation::new(1, 1);
 
 fn linked_hosts() -> [Switch; 2] {
-    let network = MemoryNetwork::new();
+    hosts_on(&MemoryNetwork::new())
+}
+
+fn hosts_on(network: &MemoryNetwork) -> [Switch; 2] {
     let options = SwitchOptions {
         is_timeout_fixed: true,
         heartbeat_interval: Duration::from_secs(1),
@@ -106,5 +110,39 @@ async fn frame_or_stop_notice_of_an_earlier_replica_does_not_count_for_a_later_o
         let mut state = first.lock();
         state.pump();
         assert_eq!(state.routes[&GROUP].peer(RETURNED).unwrap().stopped_in, expected);
+    }
+}
+
+#[tokio::test]
+async fn quiescent_groups_see_a_lost_link_and_the_end_before_the_pacer_wakes_them() {
+    let network = MemoryNetwork::new();
+    let [host, _peer] = hosts_on(&network);
+    let membership = Membership::voters_only([ONE, TWO]).unwrap();
+    let mut groups = [1, 2, 3].map(|group| {
+        let group = GroupId::new(group);
+        let membership = membership.clone();
+        host.connect(&Format { cluster: ClusterId::new(1), group, replica: ONE, membership })
+    });
+    // Unlike the waker that does nothing, this one is recognised as the same in each poll.
+    let (waker, _) = counting_waker();
+    let mut cx = Context::from_waker(&waker);
+
+    for (port, link) in &mut groups {
+        assert!(matches!(port.poll_event(&mut cx), Poll::Ready(Some(TransportEvent::Up { .. }))));
+        assert!(port.poll_event(&mut cx).is_pending());
+        link.quiesce(Some(ONE));
+    }
+
+    network.cut(ONE, TWO);
+    host.lock().pump();
+    assert!(groups.iter().any(|(_, link)| !link.has_notice()), "the pacer has woken all");
+    for (port, _) in &mut groups {
+        assert!(matches!(port.poll_event(&mut cx), Poll::Ready(Some(TransportEvent::Down { .. }))));
+        assert!(port.poll_event(&mut cx).is_pending());
+    }
+
+    drop(host.lock().close());
+    for _ in 0..2 {
+        assert!(matches!(groups[0].0.poll_event(&mut cx), Poll::Ready(None)));
     }
 }

@@ -30,6 +30,7 @@ impl Snapshots {
         self.release_snapshot_requests(deps.env, deps.replica, now);
     }
 
+    #[inline]
     pub(crate) fn release_snapshot_requests(&mut self, env: &Env, replica: &Replica, now: Time) {
         // A leader with open slots has a timer running, so the deadline needs none of its own.
         while let Some(held) = self.held_requests.first()

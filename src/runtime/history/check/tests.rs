@@ -193,3 +193,25 @@ fn clocks_reveal_a_fork_inside_a_snapshot_without_a_digest() {
         assert!(!cluster.may_learn_from(B));
     }
 }
+
+#[test]
+fn check_is_quiet_only_until_a_peer_changes_or_its_deferred_report_is_due() {
+    let mut a = node(0, 10, None);
+    let mut b = node(0, 10, None);
+    exchange(&mut a, &mut b);
+    a.verified = true;
+    exchange(&mut a, &mut b);
+    a.unsaved = false;
+    assert!(a.is_quiet());
+
+    commit(&mut b, 20, None);
+    exchange(&mut a, &mut b);
+    assert!(a.is_quiet());
+    commit(&mut a, 20, None);
+    assert!(!a.is_quiet());
+
+    exchange(&mut a, &mut b);
+    assert!(a.is_quiet());
+    a.forget(B);
+    assert!(!a.is_quiet());
+}

@@ -1,7 +1,7 @@
 //! The one way from the apply task's generic loop to its rare asynchronous work.
 //!
-//! A crate compiles each `async fn` again that its generic code awaits, with all that this awaits in
-//! turn. It does not compile the body of a plain function that returns a boxed future.
+//! A user's crate compiles every `async fn` again if its generic code awaits it, directly or not. It
+//! does not compile the body of a plain function that returns a boxed future.
 
 use futures::future::BoxFuture;
 use paxos_core::value::Batch;

@@ -36,6 +36,7 @@ use crate::runtime::snapshot::image;
 use crate::runtime::snapshot::tests::meta;
 use crate::runtime::status::Published;
 use crate::runtime::wire::payload::Payload;
+use crate::types::codec::CommandCodec;
 use crate::types::codec::Postcard;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 use crate::types::machine::{SnapshotError, SnapshotStream, StateDigest};
@@ -136,7 +137,7 @@ impl Bed {
         let machine = Scribe { applied: Slot::new(included), log: Arc::clone(log) };
         let table = SessionTable::new(Bounds::default());
         let kept = SessionState::new(table);
-        let codec = Arc::new(Postcard);
+        let codec: Arc<dyn CommandCodec<_>> = Arc::new(Postcard);
         let applier = Applier::new(machine, kept, &codec, OWN, taken, events_tx, shared);
         Self { applier, items, told, log: Arc::clone(log), slot: Slot::ZERO }
     }

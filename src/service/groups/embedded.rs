@@ -111,6 +111,11 @@ impl<M: StateMachine> MainLog<M> {
     }
 }
 
+/// Not generic, so that the encoder is compiled once.
+fn entry_of(catalog: &EmbeddedCatalog, number: u64, command: Command) -> Bytes {
+    catalog.encode(&(number, command)).expect("a command can be encoded")
+}
+
 /// Requires that every member has announced support for the catalog. Rule U1.
 fn check_members(shared: &Shared) -> Result<(), GroupError> {
     let mut lacking = shared.published(|published| published.levels.clone());
@@ -157,7 +162,7 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
         }
 
         let number = random::next_u64();
-        let entry = self.catalog.encode(&(number, command)).expect("a command can be encoded");
+        let entry = entry_of(&self.catalog, number, command);
         let (caller, mut outcome) = oneshot::channel();
         self.catalog.callers().insert(number, caller);
         let _registration = Registration { catalog: &self.catalog, number };

@@ -227,7 +227,7 @@ where
                 let (group, plan, mix) = &*handle;
                 if mix.is_read(number) {
                     let key = plan.keys.key(number, 0, plan.entries);
-                    let get = Get { key, micros: plan.query_micros };
+                    let get = Get::new(key, plan.query_micros);
                     let record = if is_remote {
                         // Boxed, so that the future of a local call stays small.
                         Box::pin(group.query_with(mix.consistency, get)).await

@@ -63,9 +63,7 @@ pub(crate) enum Command {
 
 /// Stands for an application's work. It sleeps, so that nodes which share a machine do not compete.
 fn work(micros: u32) {
-    if micros > 0 {
-        std::thread::sleep(Duration::from_micros(micros.into()));
-    }
+    std::thread::sleep(Duration::from_micros(micros.into()));
 }
 
 impl Command {
@@ -176,18 +174,36 @@ impl TableApp for IndexedRecords {
 
 /// Reads the record at a key.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Get {
-    pub(crate) key: u64,
-    /// The time that it takes besides.
-    pub(crate) micros: u32,
+#[serde(untagged)]
+pub(crate) enum Get {
+    /// The only form that the nodes and clients of release 0.1.7 know.
+    Key(u64),
+    /// Takes this much longer.
+    Slow { key: u64, micros: u32 },
+}
+
+impl Get {
+    pub(crate) fn new(key: u64, micros: u32) -> Self {
+        if micros == 0 { Self::Key(key) } else { Self::Slow { key, micros } }
+    }
+
+    /// Takes the read's time, and returns its key.
+    fn work(self) -> u64 {
+        match self {
+            Self::Key(key) => key,
+            Self::Slow { key, micros } => {
+                work(micros);
+                key
+            }
+        }
+    }
 }
 
 impl Query<Records> for Get {
     type Answer = Option<Record>;
 
     fn answer(self, records: &Records) -> Option<Record> {
-        work(self.micros);
-        records.get(self.key).cloned()
+        records.get(self.work()).cloned()
     }
 }
 
@@ -195,7 +211,22 @@ impl Query<View> for Get {
     type Answer = Option<Record>;
 
     fn answer(self, view: &View) -> Option<Record> {
-        work(self.micros);
-        view.get(RECORDS, &self.key)
+        view.get(RECORDS, &self.work())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos::codec::Encoded;
+    use paxos::{Cbor, CommandCodec};
+
+    #[test]
+    fn read_without_a_cost_is_the_query_of_release_0_1_7() {
+        #[derive(serde::Deserialize, serde::Serialize)]
+        struct Get(u64);
+
+        let released = Cbor.encode(&Get(7)).expect("it encodes");
+        assert_eq!(Cbor.encode(&super::Get::new(7, 0)).expect("it encodes"), released);
+        assert!(matches!(Cbor.decode(Encoded::new(&released)), Ok(super::Get::Key(7))));
     }
 }

@@ -14,6 +14,7 @@ use paxos_core::port::TransportCounters;
 use paxos_core::replica::Replica;
 use paxos_core::value::Level;
 
+use crate::runtime::pipeline::drain::Overload;
 use crate::types::error::StopReason;
 use crate::types::machine::StateDigest;
 
@@ -300,10 +301,12 @@ pub(crate) struct Progress {
     pub(crate) leaderless_since: Option<Time>,
     pub(crate) is_disk_stalled: bool,
     pub(crate) slowness: Slowness,
-    /// The bytes per second at which commands complete, if others are being refused for that.
-    pub(crate) overload: Option<u64>,
+    /// Present if commands have recently been refused.
+    pub(crate) overload: Option<Overload>,
     /// The time that a command takes to apply, if the state machine is hardly ever idle.
     pub(crate) command_cost: Option<Duration>,
+    /// The same for the queries that hold up commands.
+    pub(crate) query_cost: Option<Duration>,
     /// The description of a refused link that may explain a missing member.
     pub(crate) refusal: Option<String>,
     /// The peers whose heartbeats arrive, whether or not their echoes are in time.

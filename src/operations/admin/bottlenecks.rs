@@ -22,7 +22,8 @@ pub(super) fn problems(published: &Published, applied: Slot) -> impl Iterator<It
     });
 
     let slowness = &progress.slowness;
-    let application = progress.command_cost.map(slow_application);
+    let application =
+        progress.command_cost.map(slow_commands).or(progress.query_cost.map(slow_queries));
     let overload = overload(published, applied);
     let found = [refusal, slow_network(slowness), slow_disk(slowness), application, overload];
     found.into_iter().flatten()
@@ -54,7 +55,7 @@ fn slow_disk(slowness: &Slowness) -> Option<Problem> {
     Some(Problem::warning("slow_disk", cause, "check the disk and its load, or use a faster one"))
 }
 
-fn slow_application(cost: Duration) -> Problem {
+fn slow_commands(cost: Duration) -> Problem {
     let per_second = 1.0 / cost.as_secs_f64();
     let decimals = if per_second < 10.0 { 2 } else { 0 };
     let cause = format!(
@@ -62,6 +63,15 @@ fn slow_application(cost: Duration) -> Problem {
          {per_second:.decimals$} a second"
     );
     let remedy = "make `apply` cheaper, send fewer commands, or spread them over several groups";
+    Problem::warning("slow_application", cause, remedy)
+}
+
+fn slow_queries(cost: Duration) -> Problem {
+    let cause = format!(
+        "the application is the bottleneck: a query takes {cost:.1?}, and this node's commands and \
+         other reads wait for it"
+    );
+    let remedy = "make the queries cheaper, or send fewer of them";
     Problem::warning("slow_application", cause, remedy)
 }
 
@@ -75,9 +85,10 @@ fn effect(slowness: &Slowness) -> String {
 }
 
 fn overload(published: &Published, applied: Slot) -> Option<Problem> {
-    let rate = bytes(published.progress.overload?);
+    let overload = published.progress.overload?;
+    let rate = bytes(overload.bytes_per_second);
     let has_backlog = published.status.committed.distance_from(applied) >= APPLY_BACKLOG_SLOTS;
-    let limit = if has_backlog || published.progress.command_cost.is_some() {
+    let limit = if overload.is_work || has_backlog || published.progress.command_cost.is_some() {
         "the state machine applies"
     } else if published.progress.slowness.write.is_some() {
         "the disks store"

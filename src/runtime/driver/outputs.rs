@@ -268,6 +268,7 @@ impl Driver {
         progress.slowness = self.timing.slowness();
         progress.overload = self.requests.queue().drain.overload(now);
         progress.command_cost = self.requests.queue().drain.bottleneck(now);
+        progress.query_cost = self.requests.measure_queries(&self.env, now);
         progress.refusal = self.links.lasting_refusal(&self.replica, status, now);
 
         let receiving = self.snapshots.receiving();

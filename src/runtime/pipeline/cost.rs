@@ -56,7 +56,7 @@ pub(super) const fn nanos(time: Duration) -> u64 {
 
 /// All times are in nanoseconds.
 #[derive(Debug, Default)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     total: Work,
     /// The totals at the starts of the previous period and of the current one.
     periods: [Work; 2],
@@ -78,7 +78,7 @@ impl Cost {
 
     /// Records the apply task's totals. Returns whether it has applied more commands.
     #[inline]
-    pub(super) fn on_total(&mut self, total: Work, now: Time) -> bool {
+    pub(crate) fn on_total(&mut self, total: Work, now: Time) -> bool {
         let has_grown = total.commands > self.total.commands;
         if has_grown {
             self.on_growth(total, now);
@@ -138,7 +138,7 @@ impl Cost {
     }
 
     /// Returns the cost per command, if the state machine is hardly ever idle.
-    pub(super) fn bottleneck(&self, now: Time) -> Option<u64> {
+    pub(crate) fn bottleneck(&self, now: Time) -> Option<u64> {
         self.when_busy.filter(|_| now.since(self.span.0) <= BUSY_LIFETIME)
     }
 }

@@ -76,6 +76,15 @@ struct Saturation {
     is_confirmed: bool,
 }
 
+/// Why commands are refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Overload {
+    /// The rate at which they complete.
+    pub(crate) bytes_per_second: u64,
+    /// Whether they wait for the state machine.
+    pub(crate) is_work: bool,
+}
+
 /// A batch in flight.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
@@ -135,8 +144,8 @@ pub(crate) struct Drain {
     /// Whether a command has been held back or refused for its bytes since the last probe ended.
     was_limited: bool,
     saturation: Option<Saturation>,
-    /// The time of the last refusal, and the rate that caused it.
-    refusal: Option<(Time, u64)>,
+    /// The time of the last refusal, and its cause.
+    refusal: Option<(Time, Overload)>,
     /// The room in the links that other groups share, while batches are being made. Rule F9.
     pub(crate) link: Option<LinkRoom>,
     /// When to look at those links again, if they had no room.
@@ -445,9 +454,18 @@ impl Drain {
     /// Records that a command has waited for too long.
     pub(crate) fn on_expired(&mut self, now: Time) {
         if self.pressure != Pressure::None {
-            self.pressure = Pressure::Standing;
-            self.refusal = Some((now, self.bytes_per_second));
+            self.on_work_refused(now);
         }
+    }
+
+    fn on_work_refused(&mut self, now: Time) {
+        self.pressure = Pressure::Standing;
+        self.refusal =
+            Some((now, Overload { bytes_per_second: self.bytes_per_second, is_work: true }));
+    }
+
+    fn on_bytes_refused(&mut self, bytes_per_second: u64, now: Time) {
+        self.refusal = Some((now, Overload { bytes_per_second, is_work: false }));
     }
 
     fn on_probe(&mut self, Drained { permits, delay }: Drained, now: Time) {
@@ -513,8 +531,7 @@ impl Drain {
         };
 
         if is_late {
-            self.pressure = Pressure::Standing;
-            self.refusal = Some((now, self.bytes_per_second));
+            self.on_work_refused(now);
         }
         is_late
     }
@@ -524,7 +541,7 @@ impl Drain {
             && link.delay > self.limit.delay_max / 8
             && deadline.since(now) < (link.delay * LINK_DELAYS).min(self.limit.delay_max)
         {
-            self.refusal = Some((now, link.bytes_per_second));
+            self.on_bytes_refused(link.bytes_per_second, now);
             return true;
         }
 
@@ -539,14 +556,14 @@ impl Drain {
         let is_too_late = u128::from(in_flight + bytes) > in_time;
         if is_too_late {
             self.was_limited = true;
-            self.refusal = Some((now, saturation.bytes_per_second));
+            self.on_bytes_refused(saturation.bytes_per_second, now);
         }
         is_too_late
     }
 
-    /// Returns the drain rate in bytes per second, if commands have recently been refused for it.
-    pub(crate) fn overload(&self, now: Time) -> Option<u64> {
-        self.refusal.filter(|(at, _)| now.since(*at) <= REPORTED_FOR).map(|(_, rate)| rate)
+    /// Returns the cause of the last refusal, if that was recent.
+    pub(crate) fn overload(&self, now: Time) -> Option<Overload> {
+        self.refusal.filter(|(at, _)| now.since(*at) <= REPORTED_FOR).map(|(_, cause)| cause)
     }
 
     /// Returns the cost per command, if the state machine is hardly ever idle.

@@ -1,4 +1,5 @@
-//! The time that the apply task spends in the state machine on commands, also during a replay.
+//! The time that the apply task spends in the state machine on commands, also during a replay, and on
+//! slow queries.
 
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -8,6 +9,8 @@ use paxos_core::ids::Time;
 
 /// In the place of a time, between batches.
 const IDLE: u64 = u64::MAX;
+/// Counting a quicker query would slow it down noticeably.
+const SLOW_QUERY_NANOS: u64 = 100_000;
 
 /// What the state machine has done.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -53,6 +56,7 @@ impl Counters {
 pub(crate) struct ApplyTime {
     all: Counters,
     own: Counters,
+    slow_queries: Counters,
     began_nanos: AtomicU64,
     own_ended_nanos: AtomicU64,
 }
@@ -62,6 +66,7 @@ impl Default for ApplyTime {
         Self {
             all: Counters::default(),
             own: Counters::default(),
+            slow_queries: Counters::default(),
             began_nanos: AtomicU64::new(IDLE),
             own_ended_nanos: AtomicU64::new(0),
         }
@@ -80,6 +85,19 @@ impl ApplyTime {
             self.own_ended_nanos.store(now.nanos(), Relaxed);
             self.own.add(took, commands);
         }
+    }
+
+    #[inline]
+    pub(crate) fn on_query(&self, began: Time, ended: Time) {
+        let took = ended.nanos().saturating_sub(began.nanos());
+        if took >= SLOW_QUERY_NANOS {
+            self.slow_queries.add(took, 1);
+        }
+    }
+
+    /// Each counts as a batch of one command.
+    pub(crate) fn slow_queries(&self) -> Work {
+        self.slow_queries.read()
     }
 
     pub(crate) fn totals(&self) -> Totals {

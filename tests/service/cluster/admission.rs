@@ -137,8 +137,39 @@ fn health_names_the_cost_while_the_application_is_the_bottleneck() {
         }
         assert!(cause(&nodes[0], "overloaded").unwrap().starts_with("the state machine"));
 
-        sleep(15 * SECOND).await;
+        // The warning of an overload outlasts that of the cost, and must keep its cause.
+        for _ in 0..60 {
+            sleep(SECOND / 4).await;
+            let cause = cause(&nodes[0], "overloaded");
+            assert!(
+                cause.as_ref().is_none_or(|cause| cause.starts_with("the state machine")),
+                "{cause:?}"
+            );
+        }
         assert_eq!(cause(&nodes[0], "slow_application"), None);
+    });
+}
+
+#[test]
+fn health_names_the_cost_of_queries_that_hold_up_commands() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = start_chores(&cluster).await;
+        let read = async || nodes[1].read(|_| paxos::sim::spend(SECOND)).await.unwrap();
+        read().await;
+        sleep(3 * SECOND).await;
+        assert_eq!(cause(&nodes[1], "slow_application"), None);
+
+        for _ in 0..6 {
+            read().await;
+        }
+        sleep(SECOND / 5).await;
+        let found = cause(&nodes[1], "slow_application").unwrap();
+        assert!(found.contains("a query takes 1.0s"), "{found}");
+        assert_eq!(cause(&nodes[0], "slow_application"), None);
+
+        sleep(15 * SECOND).await;
+        assert_eq!(cause(&nodes[1], "slow_application"), None);
     });
 }
 

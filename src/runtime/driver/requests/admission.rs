@@ -72,6 +72,12 @@ impl Requests {
         }
     }
 
+    /// Returns the cost per query, if queries hardly ever leave the state machine to the commands.
+    pub(crate) fn measure_queries(&mut self, env: &Env, now: Time) -> Option<Duration> {
+        self.query_cost.on_total(env.shared.meters.apply_time.slow_queries(), now);
+        self.query_cost.bottleneck(now).map(Duration::from_nanos)
+    }
+
     fn report_backlog(&mut self, env: &Env, links: &mut Links, backlog: Duration, now: Time) {
         let Some(excess) = backlog.checked_sub(BACKLOG_MAX) else { return };
         let Some(ballot) = env.leader else { return };

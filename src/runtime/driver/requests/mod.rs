@@ -22,6 +22,7 @@ use self::deadlines::Deadlines;
 use self::dispatch::ForwardedBatch;
 use crate::base::clock::earliest;
 use crate::runtime::driver::{ClockWatch, Env, Links, Log, Timing, client_id};
+use crate::runtime::pipeline::cost::Cost;
 use crate::runtime::pipeline::failover::Failover;
 use crate::runtime::pipeline::forward::{Forwarder, ReplayWindow};
 use crate::runtime::pipeline::queue::{PendingBatch, Queue, Request};
@@ -39,6 +40,7 @@ pub(super) struct Requests {
     replay_window: ReplayWindow,
     failover: Failover,
     backlogs: Backlogs,
+    query_cost: Cost,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,
     random: u64,
@@ -95,6 +97,7 @@ impl Requests {
             replay_window: ReplayWindow::default(),
             failover: Failover::new(config.election_timeout),
             backlogs: Backlogs::default(),
+            query_cost: Cost::default(),
             rounds: VecDeque::new(),
             random: env.clock.seed() | 1, // Xorshift never leaves zero.
         }

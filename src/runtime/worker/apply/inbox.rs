@@ -351,15 +351,15 @@ impl ApplyInbox {
         self.with_list(WaitList::stop);
     }
 
-    pub(super) fn is_slice_over(&self) -> bool {
-        self.clock.now().since(self.slice_started_at) >= TIME_SLICE
+    pub(super) fn is_slice_over(&self, now: Time) -> bool {
+        now.since(self.slice_started_at) >= TIME_SLICE
     }
 
     /// Yields once the time slice is used up: to tokio, which keeps a task woken from here on this
     /// thread even if others are idle, and to the operating system, whose time slices last
     /// milliseconds.
     pub(super) async fn yield_now(&mut self) {
-        if self.is_slice_over() {
+        if self.is_slice_over(self.clock.now()) {
             tokio::task::yield_now().await;
             paxos_env::thread::yield_sparingly();
             self.slice_started_at = self.clock.now();

@@ -113,8 +113,6 @@ impl Waiter {
 pub(crate) struct Query<Q, A> {
     /// Taken when it begins to run.
     pub(crate) query: Option<Q>,
-    /// Present from the end of that run until it is sent.
-    pub(crate) answer: Option<Result<A, ClientError>>,
     pub(crate) reply_tx: AnswerSender<A>,
     pub(crate) span: Option<Box<Span>>,
     pub(crate) timeline: Timeline,
@@ -123,7 +121,7 @@ pub(crate) struct Query<Q, A> {
 impl<Q: 'static, A: 'static> Query<Q, A> {
     #[inline]
     pub(crate) fn new(query: Q, reply_tx: AnswerSender<A>, timeline: Timeline) -> Self {
-        Self { query: Some(query), answer: None, reply_tx, span: caller_span(), timeline }
+        Self { query: Some(query), reply_tx, span: caller_span(), timeline }
     }
 
     pub(crate) fn downcast(query: Box<dyn AnyQuery>) -> Self {
@@ -140,7 +138,6 @@ impl<Q: 'static, A: 'static> Query<Q, A> {
 /// A [`Query`] of any type.
 pub(crate) trait AnyQuery: Any + Send {
     fn fail(self: Box<Self>, failed: Failed);
-    fn send_answer(self: Box<Self>);
     fn is_gone(&self) -> bool;
     fn timeline(&self) -> Option<&Timeline>;
 }
@@ -149,11 +146,6 @@ impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
     fn fail(self: Box<Self>, failed: Failed) {
         // The caller may have stopped waiting.
         let _ = self.reply_tx.send(Err(failed.error));
-    }
-
-    fn send_answer(self: Box<Self>) {
-        // The caller may have stopped waiting.
-        let _ = self.reply_tx.send(self.answer.expect("the query has run"));
     }
 
     fn is_gone(&self) -> bool {
@@ -168,6 +160,29 @@ impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
 impl fmt::Debug for dyn AnyQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Query").finish_non_exhaustive()
+    }
+}
+
+/// Answers that have not been sent yet, each with its caller.
+pub(crate) type Answers<A> = Vec<(AnswerSender<A>, Result<A, ClientError>)>;
+
+/// [`Answers`] of any type.
+pub(crate) trait AnyAnswers: Any + Send {
+    fn send_all(&mut self);
+}
+
+impl<A: Send + 'static> AnyAnswers for Answers<A> {
+    fn send_all(&mut self) {
+        for (reply_tx, answer) in self.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = reply_tx.send(answer);
+        }
+    }
+}
+
+impl fmt::Debug for dyn AnyAnswers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Answers").finish_non_exhaustive()
     }
 }
 

@@ -9,13 +9,14 @@
 //! - A read is not begun after its deadline. Once it has begun, only that deadline or a stalled disk
 //!   ends it, so that no other node runs it again.
 
+use core::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use paxos_core::ids::{Slot, Time};
 
 use crate::runtime::pipeline::admission::Admission;
-use crate::runtime::pipeline::reply::{AnyQuery, Waiter};
+use crate::runtime::pipeline::reply::{Answers, AnyAnswers, Query, Waiter};
 use crate::runtime::pipeline::session::Numbering;
 use crate::runtime::pipeline::waiters::{Limit, Waiters, Waiting};
 use crate::types::error::{ClientError, Rejection, Uncertainty};
@@ -27,8 +28,8 @@ pub(crate) struct WaitList {
     reads: BTreeMap<Slot, VecDeque<Waiting>>,
     /// The read whose query the apply task is running.
     running: Option<Waiting>,
-    /// Queries that hold their answers, until [`WaitList::send_answers`].
-    answered: Vec<Box<dyn AnyQuery>>,
+    /// The answers that wait for [`WaitList::send_answers`]. `None` before the first.
+    answers: Option<Box<dyn AnyAnswers>>,
     admission: Arc<Admission>,
 }
 
@@ -38,7 +39,7 @@ impl WaitList {
             waiters: Waiters::new(applied, numbering),
             reads: BTreeMap::new(),
             running: None,
-            answered: Vec::new(),
+            answers: None,
             admission,
         }
     }
@@ -78,18 +79,29 @@ impl WaitList {
         self.running = Some(read);
     }
 
-    /// Ends the running query. If its caller still waits, `store` puts the answer into it.
-    pub(crate) fn end_query(&mut self, store: impl FnOnce(&mut dyn AnyQuery)) {
-        let Some(Waiting { waiter, load, .. }) = self.running.take() else { return };
-        let Waiter::Query(mut query) = waiter else { unreachable!("only a query runs") };
+    /// Ends the running query, and keeps its answer if the caller still waits. Returns the number of
+    /// answers that are kept.
+    pub(crate) fn end_query<Q: 'static, A: Send + 'static>(
+        &mut self,
+        answer: Result<A, ClientError>,
+    ) -> usize {
+        let answers: &mut dyn Any =
+            &mut **self.answers.get_or_insert_with(|| Box::new(Answers::<A>::new()));
+        let answers: &mut Answers<A> =
+            answers.downcast_mut().expect("a node has one type of answer");
 
-        store(&mut *query);
-        self.answered.push(query);
-        self.admission.release(load.bucket, 1);
+        if let Some(Waiting { waiter, load, .. }) = self.running.take() {
+            let Waiter::Query(query) = waiter else { unreachable!("only a query runs") };
+            answers.push((Query::<Q, A>::downcast(query).reply_tx, answer));
+            self.admission.release(load.bucket, 1);
+        }
+        answers.len()
     }
 
     pub(crate) fn send_answers(&mut self) {
-        self.answered.drain(..).for_each(AnyQuery::send_answer);
+        if let Some(answers) = &mut self.answers {
+            answers.send_all();
+        }
     }
 
     /// Fails the requests that have not begun and have reached `limit`, and drops the reads whose

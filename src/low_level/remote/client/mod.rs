@@ -244,26 +244,33 @@ impl<M: StateMachine> RemoteClient<M> {
     }
 
     /// Sends a command, unless it failed to encode, and decodes its reply.
-    async fn send_as<T: DeserializeOwned>(
+    ///
+    /// The future holds the command once. This is the largest future of any write, and glibc is slow
+    /// for a caller that boxes one of more than a kilobyte.
+    #[expect(clippy::manual_async_fn, reason = "an async fn would hold its argument twice")]
+    fn send_as<T: DeserializeOwned>(
         &self,
-        kind: Result<CallKind, ClientError>,
+        mut kind: Result<CallKind, ClientError>,
         is_error_reply: fn(&T) -> bool,
-    ) -> Result<Applied<T>, ClientError> {
-        let event = RequestEvent::begin(Kind::Write);
-        let kind = event.check(kind)?;
-        let Done { slot, payload } = event.check(self.call_with_commands(kind, &event).await)?;
-        match self.decode_response(&payload) {
-            Ok(reply) => {
-                event.succeed(slot, || is_error_reply(&reply));
-                Ok(Applied { slot, reply })
-            }
-            Err(error) => {
-                tracing::warn!(
-                    slot = slot.number(),
-                    %error,
-                    "a command was applied, but its reply is unreadable"
-                );
-                event.check(Err(ClientError::ReplyNotKept { slot }))
+    ) -> impl Future<Output = Result<Applied<T>, ClientError>> {
+        async move {
+            let event = RequestEvent::begin(Kind::Write);
+            let kind = event.check(kind.as_mut().map_err(|error| error.clone()))?;
+            let Done { slot, payload } =
+                event.check(self.call_with_commands(kind, &event).await)?;
+            match self.decode_response(&payload) {
+                Ok(reply) => {
+                    event.succeed(slot, || is_error_reply(&reply));
+                    Ok(Applied { slot, reply })
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        slot = slot.number(),
+                        %error,
+                        "a command was applied, but its reply is unreadable"
+                    );
+                    event.check(Err(ClientError::ReplyNotKept { slot }))
+                }
             }
         }
     }
@@ -272,7 +279,7 @@ impl<M: StateMachine> RemoteClient<M> {
     /// without them, so each attempt is shorter than the last. Rule U7.
     async fn call_with_commands(
         &self,
-        mut kind: CallKind,
+        kind: &mut CallKind,
         timeline: &Timeline,
     ) -> Result<Done, ClientError> {
         let connection = self.channel.as_connection();
@@ -285,7 +292,7 @@ impl<M: StateMachine> RemoteClient<M> {
                 && let Some(inspector) = self.codec.inspector()
                 && let CallKind::ExactlyOnce(payload)
                 | CallKind::AtMostOnce(payload)
-                | CallKind::InSession(_, payload) = &mut kind
+                | CallKind::InSession(_, payload) = kind
                 && let Some(stripped) = without_defaults(inspector.schema, payload, &why.what)
             {
                 *payload = stripped;

@@ -19,8 +19,6 @@ impl AnyQuery for Named {
         (self.on_failure)(failed);
     }
 
-    fn send_answer(self: Box<Self>) {}
-
     fn is_gone(&self) -> bool {
         self.is_gone
     }

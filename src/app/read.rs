@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
-use tokio::sync::oneshot;
 
 use super::query::{self, Warnings};
 use super::reply::ByteString;
@@ -38,15 +37,39 @@ pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
 pub struct Read<A>(Source<A>);
 
 enum Source<A> {
-    Local(Arc<dyn Fn(&A) -> Answer + Send + Sync>),
+    Local(Arc<dyn LocalRead<A>>),
     /// An encoded [`Query`].
     Remote(ByteString),
+}
+
+trait LocalRead<A>: Send + Sync {
+    fn run(&self, state: &A) -> Answer;
+}
+
+impl<A, F: Fn(&A) -> Answer + Send + Sync> LocalRead<A> for F {
+    fn run(&self, state: &A) -> Answer {
+        self(state)
+    }
+}
+
+/// A closure until it has run, and then its result. The caller takes that once the read is answered,
+/// which saves a channel for each read.
+struct Once<F, T>(Mutex<(Option<F>, Option<T>)>);
+
+impl<A, F: FnOnce(&A) -> T + Send, T: Send> LocalRead<A> for Once<F, T> {
+    fn run(&self, state: &A) -> Answer {
+        let (read, result) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(read) = read.take() {
+            *result = Some(read(state));
+        }
+        Answer::new(Ok(Vec::new()))
+    }
 }
 
 impl<A> Read<A> {
     /// Creates a read that answers with the result of `read`, for a simulation's workload.
     pub fn new<T: Serialize>(read: impl Fn(&A) -> T + Send + Sync + 'static) -> Self {
-        Self(Source::Local(Arc::new(move |state| {
+        Self(Source::Local(Arc::new(move |state: &A| {
             let value = read(state);
             let digest = cbor::digest::of(&value).ok();
             Answer { digest, ..Answer::new(cbor::encode_one_way(&value)) }
@@ -71,7 +94,7 @@ impl<A> Read<A> {
 
     pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
         match &self.0 {
-            Source::Local(read) => read(state),
+            Source::Local(read) => read.run(state),
             Source::Remote(query) => Answer::new(queries.answer(state, &query.0)),
         }
     }
@@ -82,7 +105,9 @@ impl<A> Read<A> {
     where
         A: 'static,
     {
-        Self(Source::Local(Arc::new(move |state| span.in_scope(|| self.answer(state, &queries)))))
+        Self(Source::Local(Arc::new(move |state: &A| {
+            span.in_scope(|| self.answer(state, &queries))
+        })))
     }
 }
 
@@ -249,17 +274,11 @@ pub(crate) async fn read_with<A, T: Send + 'static>(
     consistency: Consistency,
     read: impl FnOnce(&A) -> T + Send + 'static,
 ) -> Result<T, ClientError> {
-    let (sender, result) = oneshot::channel();
-    let once = Mutex::new(Some((read, sender)));
-    let run = move |state: &A| {
-        if let Some((read, sender)) = once.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The caller may have stopped waiting.
-            let _ = sender.send(read(state));
-        }
-        Answer::new(Ok(Vec::new()))
-    };
-    client.read(consistency, Read(Source::Local(Arc::new(run)))).await?;
-    Ok(result.await.expect("an answered read has run its closure"))
+    let once = Arc::new(Once(Mutex::new((Some(read), None))));
+    client.read(consistency, Read(Source::Local(once.clone()))).await?;
+
+    let (_, result) = &mut *once.0.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(result.take().expect("an answered read has run its closure"))
 }
 
 /// Has `send` take `query` to a node whose [`QueryHandler`] is set to `Q`.

@@ -74,15 +74,23 @@ pub(crate) enum Transition {
     Leaving,
 }
 
+/// What the apply task writes for each query. It has cache lines of its own, because every request
+/// reads the fields around it.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Calls {
+    wait_list: Mutex<WaitList>,
+    /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
+    started: AtomicU64,
+}
+
 /// The waiting requests, and what decides when they time out.
 #[derive(Debug)]
 struct Timeouts {
-    wait_list: Mutex<WaitList>,
+    calls: Calls,
     /// When the driver last checked the deadlines, in nanoseconds, and whether the disk had stalled.
     checked_at: AtomicU64,
     is_disk_stalled: AtomicBool,
-    /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
-    call_started: AtomicU64,
     /// The nanoseconds that a loaded host adds between two sweeps for timed-out requests.
     sweep_delay: AtomicU64,
     /// The request timeout in effect, in nanoseconds.
@@ -94,10 +102,9 @@ struct Timeouts {
 impl Timeouts {
     fn new(wait_list: WaitList, request_timeout: Duration) -> Self {
         Self {
-            wait_list: Mutex::new(wait_list),
+            calls: Calls { wait_list: Mutex::new(wait_list), started: AtomicU64::new(u64::MAX) },
             checked_at: AtomicU64::new(0),
             is_disk_stalled: AtomicBool::new(false),
-            call_started: AtomicU64::new(u64::MAX),
             sweep_delay: AtomicU64::new(0),
             request_timeout: AtomicU64::new(nanos(request_timeout)),
             is_held_by_work: AtomicBool::new(false),
@@ -306,11 +313,11 @@ impl Shared {
 
     /// Locks the list, even if the user's serde panicked while it was held.
     pub(crate) fn wait_list(&self) -> MutexGuard<'_, WaitList> {
-        self.timeouts.wait_list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timeouts.calls.wait_list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn try_wait_list(&self) -> Option<MutexGuard<'_, WaitList>> {
-        match self.timeouts.wait_list.try_lock() {
+        match self.timeouts.calls.wait_list.try_lock() {
             Ok(list) => Some(list),
             Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => None,
@@ -495,8 +502,8 @@ impl Shared {
 
     /// Records the start of a call of the state machine, or with `None` its end.
     pub(crate) fn set_call_started(&self, at: Option<Time>) {
-        let nanos = at.map_or(u64::MAX, |at| at.since(Time::ZERO).as_nanos() as u64);
-        self.timeouts.call_started.store(nanos, Ordering::Relaxed);
+        let nanos = at.map_or(u64::MAX, Time::nanos);
+        self.timeouts.calls.started.store(nanos, Ordering::Relaxed);
     }
 
     pub(crate) fn set_held_by_work(&self, is_held: bool) {
@@ -526,7 +533,7 @@ impl Shared {
     }
 
     pub(crate) fn call_started(&self) -> Option<Time> {
-        let nanos = self.timeouts.call_started.load(Ordering::Relaxed);
+        let nanos = self.timeouts.calls.started.load(Ordering::Relaxed);
         (nanos != u64::MAX).then(|| Time::from_nanos(nanos))
     }
 

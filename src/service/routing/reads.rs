@@ -53,7 +53,15 @@ impl<A: AppType> Group<A> {
         consistency: Consistency,
         read: impl FnOnce(&A::State) -> R + Send + 'static,
     ) -> Result<R, ClientError> {
-        let replica = self.target.started(Kind::Read(consistency)).await?;
+        let kind = Kind::Read(consistency);
+        let hosted;
+        // All readers of a main group would otherwise write to one reference count.
+        let replica = if let Target::Pinned(pinned) = &*self.target {
+            pinned.started(kind).await?
+        } else {
+            hosted = self.target.started(kind).await?;
+            &hosted
+        };
         app::read_with(&replica.client, consistency, read).await
     }
 }

@@ -2,6 +2,7 @@
 
 mod adapters;
 mod admission;
+mod call_size;
 mod costs;
 mod load;
 mod mistakes;

@@ -217,8 +217,7 @@ impl Query<View> for Get {
 
 #[cfg(test)]
 mod tests {
-    use paxos::codec::Encoded;
-    use paxos::{Cbor, CommandCodec};
+    use paxos::types::codec::{Cbor, CommandCodec, Encoded};
 
     #[test]
     fn read_without_a_cost_is_the_query_of_release_0_1_7() {

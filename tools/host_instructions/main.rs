@@ -32,19 +32,19 @@ use crate::loads::{Kind, Load};
 /// other dependencies, so a release build counts far fewer instructions. Each limit is up to 5 % above
 /// the count, and those on allocations are rounded up. Lower a limit after an optimisation.
 const LIMITS: [(Load, Counts); 7] = [
-    limit(Kind::Bare, 1, 2000, 111_000, 46),
+    limit(Kind::Bare, 1, 2000, 111_000, 40),
     limit(Kind::Bare, 1024, 40, 7900, 2),
     limit(Kind::Vector, 1, 200, 252_000, 8),
-    limit(Kind::Open, 256, 32, 34_700, 9),
+    limit(Kind::Open, 256, 32, 34_700, 8),
     limit(Kind::Remote, 256, 32, 83_700, 10),
     limit(Kind::Tables, 256, 32, 100_500, 12),
-    limit(Kind::Lookups, 256, 48, 15_400, 6),
+    limit(Kind::Lookups, 256, 48, 14_900, 5),
 ];
 
 /// The limits on the allocations for a write of a record. With scattered keys, redb also allocates
 /// each page that it reads or writes.
 const RECORD_LIMITS: [(Kind, u64); 3] =
-    [(Kind::Records, 19), (Kind::Rows, 35), (Kind::Scattered, 57)];
+    [(Kind::Records, 18), (Kind::Rows, 34), (Kind::Scattered, 57)];
 
 const fn limit(
     kind: Kind,

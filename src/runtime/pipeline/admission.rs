@@ -60,6 +60,12 @@ struct Delay {
 }
 
 impl Delay {
+    /// Not inlined, so that a node without this limit does not pay for its lock.
+    #[inline(never)]
+    fn permits(&self) -> usize {
+        self.limit().permits()
+    }
+
     fn limit(&self) -> MutexGuard<'_, DelayLimit> {
         self.limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -103,8 +109,7 @@ impl Admission {
     #[inline]
     fn has_room(&self, own: usize, held: usize) -> bool {
         let fits = |permits: usize| own < permits.saturating_sub(held).saturating_mul(SHARE);
-        fits(self.permits)
-            && self.delay.get().is_none_or(|delay| own == 0 || fits(delay.limit().permits()))
+        fits(self.permits) && self.delay.get().is_none_or(|delay| own == 0 || fits(delay.permits()))
     }
 
     /// Takes a permit, if the client's share allows it.

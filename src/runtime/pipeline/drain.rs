@@ -509,9 +509,14 @@ impl Drain {
     ) -> bool {
         let may_be_late =
             self.is_held_by_work() || self.saturation.is_some() || self.link.is_some();
-        may_be_late
-            && (own.commands > 0 && self.is_work_late(ahead.commands, deadline, now)
-                || self.are_bytes_late(ahead.bytes + own.bytes, deadline, now))
+        may_be_late && self.is_late(own, ahead, deadline, now)
+    }
+
+    /// Not inlined, so that the check above is small enough to be.
+    #[inline(never)]
+    fn is_late(&mut self, own: Amount, ahead: Amount, deadline: Time, now: Time) -> bool {
+        own.commands > 0 && self.is_work_late(ahead.commands, deadline, now)
+            || self.are_bytes_late(ahead.bytes + own.bytes, deadline, now)
     }
 
     /// Counts the request as one command. The cost of a group of them is only a guess.

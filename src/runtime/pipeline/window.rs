@@ -132,13 +132,14 @@ impl InflightWindow {
         }
 
         let demand = &mut self.demands[owner.0];
-        if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_PERIOD) {
+        if demand.is_none_or(|demand| now > demand.since.after(DEMAND_PERIOD)) {
             *demand = Some(Demand { bytes: 0, since: now });
             self.smallest_demand = 0;
         }
     }
 
     /// Returns whether the owner may send this many more bytes.
+    #[inline]
     pub(crate) fn has_room(&mut self, owner: Owner, bytes: usize, now: Time) -> bool {
         if !self.is_contended(owner, now) {
             return true;
@@ -213,7 +214,7 @@ impl InflightWindow {
     fn is_contended(&self, owner: Owner, now: Time) -> bool {
         let others =
             if self.last.is_some_and(|last| last.0 == owner) { self.other } else { self.last };
-        others.is_some_and(|(_, at)| now.since(at) <= RECENT)
+        others.is_some_and(|(_, at)| now <= at.after(RECENT))
     }
 
     fn in_flight(&self, owner: Owner) -> u64 {

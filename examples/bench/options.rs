@@ -191,7 +191,7 @@ struct Cli {
     #[arg(long, value_name = "MS", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(1..=60_000_u64))]
     queue_delay_max: Option<u64>,
-    /// Make each command take this many microseconds longer to apply, by sleeping. With --serve, give it to the client
+    /// Make this client's commands take this many microseconds longer to apply, by sleeping
     #[arg(long, value_name = "US", default_value = "0", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(0..=60_000_000_u32))]
     command_micros: u32,

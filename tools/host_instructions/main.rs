@@ -44,7 +44,7 @@ const LIMITS: [(Load, Counts); 7] = [
 /// The limits on the allocations for a write of a record. With scattered keys, redb also allocates
 /// each page that it reads or writes.
 const RECORD_LIMITS: [(Kind, u64); 3] =
-    [(Kind::Records, 18), (Kind::Rows, 34), (Kind::Scattered, 57)];
+    [(Kind::Records, 18), (Kind::Rows, 34), (Kind::Scattered, 56)];
 
 const fn limit(
     kind: Kind,

@@ -311,6 +311,13 @@ mod tests {
     }
 
     #[test]
+    fn call_that_a_diverged_replica_refuses_keeps_its_deadline_at_the_next() {
+        let arguments = ClusterArguments::default();
+        let outcome = arguments.simulation().run_seed(28, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
+    #[test]
     #[ignore = "long: a pinned seed of the cluster simulator"]
     fn host_that_loses_its_directory_while_a_group_moves_to_it_is_decommissioned() {
         // These kinds would change the steps that the seed draws.

@@ -1,9 +1,10 @@
 //! The reads of a [`Group`], which differ between an app and a state machine.
 
+use paxos_env::time;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::target::{Target, needs_other_replica};
+use super::target::Target;
 use super::{AppType, Group, Machine};
 use crate::app::{self, Query};
 use crate::runtime::pipeline::timeline::Kind;
@@ -126,10 +127,10 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
         let encoded = event.check(hosted.routed.encode_query(&query))?;
 
         if let Some(replica) = hosted.settled() {
+            let began = time::now();
             let outcome = event.lend(replica.client.read(consistency, query)).await;
-            if !needs_other_replica(&outcome) {
-                return outcome;
-            }
+            let Some(routed) = hosted.fallback(&outcome, began) else { return outcome };
+            return routed.read_encoded(consistency, encoded, &event).await;
         }
         hosted.routed.read_encoded(consistency, encoded, &event).await
     }

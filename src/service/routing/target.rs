@@ -6,9 +6,11 @@
 
 use core::time::Duration;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Instant;
 
 use futures::future::Either;
 use paxos_core::ids::{ClusterId, GroupId};
+use paxos_env::time;
 use tokio::time::timeout;
 
 use super::lookup::running_node;
@@ -158,15 +160,17 @@ impl<M: StateMachine> Target<M> {
 
         let event = hosted.begin(Kind::Write);
         if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+            let began = time::now();
             client.identify_in(&event);
             event.check(client.wait_for_level().await)?;
             event.check(client.check_admission())?;
             let payload = event.check(client.encode(&command))?;
             let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND, &event).await;
-            if !needs_other_replica(&outcome) {
+            let Some(routed) = hosted.fallback(&outcome, began) else {
                 event.finish_write(&outcome, M::is_error_reply);
                 return outcome;
-            }
+            };
+            return event.lend(Box::pin(routed.encode_and_send(delivery, command))).await;
         }
         event.lend(hosted.routed.encode_and_send(delivery, command)).await
     }
@@ -187,6 +191,7 @@ impl<M: StateMachine> Target<M> {
 
         let event = hosted.begin(Kind::Write);
         if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+            let began = time::now();
             client.identify_in(&event);
             event.check(client.wait_for_level().await)?;
             event.check(client.check_admission())?;
@@ -194,10 +199,11 @@ impl<M: StateMachine> Target<M> {
             let outcome = client
                 .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::GROUP, &event)
                 .await;
-            if !needs_other_replica(&outcome) {
+            let Some(routed) = hosted.fallback(&outcome, began) else {
                 event.finish_group::<M>(&outcome);
                 return outcome;
-            }
+            };
+            return event.lend(Box::pin(routed.execute_all_at(commands))).await;
         }
         event.lend(Box::pin(hosted.routed.execute_all_at(commands))).await
     }
@@ -287,6 +293,20 @@ impl<M: StateMachine> Hosted<M> {
             self.replica.write().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
         }
         found
+    }
+
+    /// Returns a client with the rest of the call's timeout, if the local replica has refused a call
+    /// that another may answer. A new timeout would let the call last up to twice as long.
+    pub(super) fn fallback<T>(
+        &self,
+        outcome: &Result<T, ClientError>,
+        began: Instant,
+    ) -> Option<RemoteClient<M>> {
+        if !needs_other_replica(outcome) {
+            return None;
+        }
+        let rest = self.routed.timeout().saturating_sub(time::since(began));
+        (!rest.is_zero()).then(|| self.routed.clone().with_timeout(rest))
     }
 
     /// Returns the local replica unless it is moving. One that is about to stop takes no commands in

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use paxos_core::ids::{ClusterId, GroupId, Slot};
+use paxos_env::time;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -243,13 +244,16 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
         let event = begin(read_kind(floor), channel.group);
         let operation = Operation::VersionedRead(floor, event.check(routed.encode_query(&query))?);
 
+        let mut timeout = routed.timeout();
         if let Some(replica) = local {
+            let began = time::now();
             let outcome = event.lend(self.query_on(&replica, floor, query)).await;
-            if !needs_other_replica(&outcome) {
+            timeout = timeout.saturating_sub(time::since(began));
+            if !needs_other_replica(&outcome) || timeout.is_zero() {
                 return event.check(outcome);
             }
         }
-        let answer = channel.read_versioned(operation, routed.timeout(), event.clone()).await;
+        let answer = channel.read_versioned(operation, timeout, event.clone()).await;
         let answer = event.check(answer)?;
         event.set_slot(answer.included);
 

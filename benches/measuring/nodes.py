@@ -124,6 +124,20 @@ def overload(build: Build) -> Iterator[Table]:
     yield with_ratio(table, "Times closed p50", "p50 ms", closed["p50 ms"])
 
 
+def slow(build: Build) -> Iterator[Table]:
+    loads = ["Peak", "At 1.2 times the peak", "At 3 times", "At 10 times"]
+    # The queue takes longer than a request's timeout to settle.
+    arguments = "--app record --clients 64 --overload 1.2,3,10 --warm-up 6"
+    for kind, state in [("`App`", ""), ("Tables", "--state tables")]:
+        for millis in (1, 20):
+            costly = f"{arguments} {state} --command-micros {millis * 1000}"
+            table = build.rows(costly, loads, ["Per second"], 5)
+            rates = {load: row["Per second"] for load, row in table.items()}
+            if rates:
+                share = min(rates.values()) / rates["Peak"]
+                yield {f"{kind}, commands of {millis} ms": rates | {"Of peak": share}}
+
+
 def distance(build: Build) -> Iterator[Table]:
     arguments = (
         f"{DURABLE} --groups 1 --round-trip 20 --clients 256 --warm-up 1 --payload 256,65536"

@@ -95,8 +95,6 @@ struct Timeouts {
     sweep_delay: AtomicU64,
     /// The request timeout in effect, in nanoseconds.
     request_timeout: AtomicU64,
-    /// Whether commands wait in the queue for the state machine.
-    is_held_by_work: AtomicBool,
 }
 
 impl Timeouts {
@@ -107,7 +105,6 @@ impl Timeouts {
             is_disk_stalled: AtomicBool::new(false),
             sweep_delay: AtomicU64::new(0),
             request_timeout: AtomicU64::new(nanos(request_timeout)),
-            is_held_by_work: AtomicBool::new(false),
         }
     }
 }
@@ -504,14 +501,6 @@ impl Shared {
     pub(crate) fn set_call_started(&self, at: Option<Time>) {
         let nanos = at.map_or(u64::MAX, Time::nanos);
         self.timeouts.calls.started.store(nanos, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set_held_by_work(&self, is_held: bool) {
-        self.timeouts.is_held_by_work.store(is_held, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_held_by_work(&self) -> bool {
-        self.timeouts.is_held_by_work.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_sweep_delay(&self, delay: Duration) {

@@ -267,7 +267,7 @@ impl Driver {
         progress.is_disk_stalled = self.log.disk().is_stalled();
         progress.slowness = self.timing.slowness();
         progress.overload = self.requests.queue().drain.overload(now);
-        progress.command_cost = self.requests.queue().drain.bottleneck(now);
+        progress.command_cost = self.requests.measure_commands(&self.env, now);
         progress.query_cost = self.requests.measure_queries(&self.env, now);
         progress.refusal = self.links.lasting_refusal(&self.replica, status, now);
 

@@ -9,19 +9,18 @@
 //! - A node with nothing in flight sends a command, whatever its size. So does one whose last batch
 //!   is not committed after [`LOST_AFTER`]. On a host, it may first wait for its turn in a shared link.
 //! - A command that has timed out stays in flight until its slot, or a later batch's, is applied.
-//! - A command is refused early only at a rate that has been measured twice under a full load.
+//! - Bytes are refused early only at a rate that has been measured twice under a full load.
 
 use core::time::Duration;
 use std::collections::VecDeque;
 
 use paxos_core::ids::{Slot, Time};
 
-use crate::runtime::pipeline::cost::{divide, multiply};
+use crate::runtime::pipeline::command_window::{CommandWindow, Round};
 use crate::runtime::pipeline::delay_limit::{Bounds, DelayLimit, Drained};
 use crate::runtime::pipeline::variants::{self, Counts, Variant};
-use crate::runtime::pipeline::work_limit::{Trial, WorkLimit};
 use crate::runtime::wire::link_load::LinkRoom;
-use crate::types::metrics::apply_time::Totals;
+use crate::types::metrics::apply_time::OwnWork;
 
 const BYTES: Bounds = Bounds { first: 256 << 10, min: 1 << 10 };
 /// The batches in flight may be lost if they have held the others back for this long.
@@ -47,24 +46,13 @@ pub(crate) struct Amount {
 }
 
 impl Amount {
-    pub(crate) fn plus(self, other: Self) -> Self {
+    fn plus(self, other: Self) -> Self {
         Self { bytes: self.bytes + other.bytes, commands: self.commands + other.commands }
     }
 
-    pub(crate) fn minus(self, other: Self) -> Self {
+    fn minus(self, other: Self) -> Self {
         Self { bytes: self.bytes - other.bytes, commands: self.commands - other.commands }
     }
-}
-
-/// Whether commands wait for the state machine. As in `CoDel`, a burst that drains is left alone, and
-/// only a standing queue is shortened.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Pressure {
-    None,
-    /// The budget has held commands back since the queue was last empty.
-    Burst,
-    /// One of them was also too late.
-    Standing,
 }
 
 /// A probe that ran under a full load.
@@ -95,17 +83,14 @@ struct Batch {
     through: Amount,
     /// What was in flight with it, when it was sent.
     in_flight: Amount,
-    sent_at: Time,
     /// Its own commands.
     counts: Counts,
-    trial: Trial,
+    round: Round,
     /// The earliest deadline of its commands.
     deadline: Time,
     /// The number of the frame that forwarded it.
     frame: Option<u64>,
     slot: Option<Slot>,
-    /// When it would have been sent, had it not waited at the leader.
-    proposed_at: Time,
 }
 
 impl Batch {
@@ -117,7 +102,7 @@ impl Batch {
 #[derive(Debug)]
 pub(crate) struct Drain {
     limit: DelayLimit,
-    work: WorkLimit,
+    window: CommandWindow,
     batches: VecDeque<Batch>,
     /// The total sent, and the earliest deadline, since before the next batch.
     next_batch: Option<(Amount, Time)>,
@@ -131,16 +116,10 @@ pub(crate) struct Drain {
     committed: Slot,
     applied: Slot,
     completed: Amount,
-    pressure: Pressure,
-    /// The time per command in flight that the last two batches took to complete.
-    paces: [Duration; 2],
-    /// When the pressure began, and the total of the commands completed by then.
-    pressure_began: (Time, u64),
-    /// The time per command that is expected under that pressure.
-    pace: Duration,
-    /// The time that the last batch took to complete, and the rate meanwhile.
-    delay: Duration,
-    bytes_per_second: u64,
+    /// Since when the next batch has waited for the other replicas' state machines.
+    paused_at: Option<Time>,
+    /// The bytes that were in flight with the last batch that was applied.
+    round_bytes: u64,
     /// Whether a command has been held back or refused for its bytes since the last probe ended.
     was_limited: bool,
     saturation: Option<Saturation>,
@@ -157,7 +136,7 @@ impl Drain {
     pub(crate) fn new() -> Self {
         Self {
             limit: DelayLimit::new(Duration::MAX, BYTES),
-            work: WorkLimit::new(),
+            window: CommandWindow::default(),
             batches: VecDeque::new(),
             next_batch: None,
             next_counts: Counts::default(),
@@ -168,12 +147,8 @@ impl Drain {
             committed: Slot::ZERO,
             applied: Slot::ZERO,
             completed: Amount::default(),
-            pressure: Pressure::None,
-            paces: [Duration::ZERO; 2],
-            pressure_began: (Time::ZERO, 0),
-            pace: Duration::ZERO,
-            delay: Duration::ZERO,
-            bytes_per_second: 0,
+            paused_at: None,
+            round_bytes: 0,
             was_limited: false,
             saturation: None,
             refusal: None,
@@ -182,11 +157,11 @@ impl Drain {
         }
     }
 
-    /// Lets commands be in flight for half of the request timeout, or for twice the `latency` of a
-    /// small one, which no limit would shorten.
+    /// Lets bytes be in flight for half of the request timeout, or for twice the `latency` of a
+    /// small command, which no limit would shorten.
     pub(crate) fn set_timeout(&mut self, request_timeout: Duration, latency: Duration) {
         self.limit.delay_max = (request_timeout / 2).max(latency * 2);
-        self.work.assume_latency(latency / 2);
+        self.window.set_timeout(request_timeout, latency / 2);
     }
 
     /// Ends a round of batches. Nothing tells a group when the others have made room, so it polls.
@@ -211,32 +186,45 @@ impl Drain {
 
     /// Returns whether a request with this many `commands`, the first of this `variant`, may be sent.
     #[inline]
-    pub(super) fn has_room(&mut self, commands: u64, variant: Variant, now: Time) -> bool {
-        let in_flight = self.in_flight();
-        let in_batch = self.next_batch.map_or(0, |(before, _)| self.sent.minus(before).commands);
-        let bytes_fit = in_flight.bytes < self.limit.permits() as u64;
-        let has_budget = commands == 0 || in_batch > 0 || self.has_budget();
-        let work_fits =
-            commands == 0 || has_budget && self.work.has_room(variant, &self.counts, in_batch);
+    pub(super) fn has_room(
+        &mut self,
+        commands: u64,
+        variant: Variant,
+        deadline: Time,
+        now: Time,
+    ) -> bool {
+        let bytes_fit = self.in_flight().bytes < self.limit.permits() as u64;
+        let commands_fit = commands == 0 || self.command_fits(variant, deadline, now);
 
-        let has_room = bytes_fit && work_fits
+        let has_room = bytes_fit && commands_fit
             || self.limit.delay_max == Duration::MAX
             || self.may_be_lost(if bytes_fit { SMALL_LOST_AFTER } else { LOST_AFTER }, now);
-        if !has_room {
-            self.was_limited |= !bytes_fit;
-            if !has_budget && self.pressure == Pressure::None {
-                self.pressure = Pressure::Burst;
-                self.pressure_began = (now, self.completed.commands);
-                self.pace = Duration::ZERO;
-            }
+        if !has_room && bytes_fit {
+            self.window.held_at = Some(now);
         }
+        self.was_limited |= !has_room && !bytes_fit;
         has_room && self.link.is_none_or(|link| link.bytes > 0)
     }
 
-    fn has_budget(&self) -> bool {
-        let is_completed = |batch: &Batch| batch.through.commands <= self.completed.commands;
-        let batches = self.batches.len() - self.batches.partition_point(is_completed);
-        self.work.has_budget(self.in_flight().commands, batches as u64)
+    #[inline]
+    fn command_fits(&self, variant: Variant, deadline: Time, now: Time) -> bool {
+        let (before, earliest) = match self.next_batch {
+            Some(batch) => batch,
+            None if self.window.has_room_for_batch(self.open_batches().count() as u64) => {
+                (self.sent, deadline)
+            }
+            None => return false,
+        };
+        let in_batch = self.sent.minus(before).commands;
+        let time_left = deadline.min(earliest).nanos().saturating_sub(now.nanos());
+        self.window.has_room_for(variant, &self.counts)
+            && self.window.has_time(self.in_flight().commands, in_batch, time_left)
+    }
+
+    /// Returns the batches whose commands are in flight, the newest first.
+    fn open_batches(&self) -> impl Iterator<Item = &Batch> {
+        let is_open = |batch: &&Batch| batch.through.commands > self.completed.commands;
+        self.batches.iter().rev().take_while(is_open)
     }
 
     /// A committed batch is only waiting for the state machine, and another would wait behind it.
@@ -267,18 +255,21 @@ impl Drain {
     pub(crate) fn on_batch(&mut self, first: u64, now: Time) {
         let Some((before, deadline)) = self.next_batch.take() else { return };
         let in_flight = self.in_flight();
+        let round = Round {
+            began: self.paused_at.take().unwrap_or(now),
+            in_flight: self.counts,
+            work_before: self.window.work.total,
+        };
         self.batches.push_back(Batch {
             first,
             before,
             through: self.sent,
             in_flight,
-            sent_at: now,
             counts: core::mem::take(&mut self.next_counts),
-            trial: self.work.on_batch(self.counts),
+            round,
             deadline,
             frame: None,
             slot: None,
-            proposed_at: now,
         });
         self.sent_at = now;
         self.limit.on_admitted(in_flight.bytes as usize, now);
@@ -298,11 +289,9 @@ impl Drain {
     }
 
     /// Records the slot in which the leader proposed a forwarded frame, even if that has timed out.
-    pub(crate) fn on_taken(&mut self, frame: u64, slot: Slot, round_trip: Duration, now: Time) {
+    pub(crate) fn on_taken(&mut self, frame: u64, slot: Slot) {
         if let Some(batch) = self.batches.iter_mut().rfind(|batch| batch.frame == Some(frame)) {
             batch.slot = Some(slot);
-            batch.proposed_at =
-                batch.sent_at.after(now.since(batch.sent_at).saturating_sub(round_trip));
         }
     }
 
@@ -331,69 +320,45 @@ impl Drain {
     }
 
     fn recount(&mut self) {
-        self.counts = self.next_counts;
-        let is_open = |batch: &&Batch| batch.through.commands > self.completed.commands;
-        for batch in self.batches.iter().rev().take_while(is_open) {
-            variants::add(&mut self.counts, &batch.counts);
-        }
+        let mut counts = self.next_counts;
+        self.open_batches().for_each(|batch| variants::add(&mut counts, &batch.counts));
+        self.counts = counts;
     }
 
     #[inline]
-    pub(crate) fn on_committed(&mut self, committed: Slot, now: Time) {
-        let earlier = core::mem::replace(&mut self.committed, committed);
-        if committed > earlier
-            && let Some(batch) = self.batches.iter().rfind(|batch| batch.is_within(committed))
-            && !batch.is_within(earlier)
-        {
-            self.work.on_committed(now.since(batch.proposed_at).min(self.limit.delay_max / 2));
-        }
+    pub(crate) fn on_committed(&mut self, committed: Slot) {
+        self.committed = committed;
+    }
+
+    /// Records that commands wait for other replicas (rule F10). The wait counts towards their delay,
+    /// or a fast leader's batches would be far too long for those replicas.
+    pub(crate) fn on_paused(&mut self, now: Time) {
+        self.paused_at.get_or_insert(now);
     }
 
     pub(crate) fn applied(&self) -> Slot {
         self.applied
     }
 
-    /// Records the applied slot, and the apply task's totals, which must include that slot.
+    /// Records the applied slot, and the apply task's work, which must include that slot.
     #[inline]
-    pub(crate) fn on_applied(&mut self, applied: Slot, totals: Totals, now: Time) {
-        self.work.on_work(totals, now);
-        if core::mem::replace(&mut self.applied, applied) != applied {
-            self.complete_through(applied, now);
+    pub(crate) fn on_applied(&mut self, applied: Slot, work: OwnWork, now: Time) {
+        self.window.work = work;
+        if core::mem::replace(&mut self.applied, applied) == applied {
+            return;
         }
-        if self.in_flight().commands == 0 {
-            self.work.on_idle(totals.own_ended, now);
-        }
-    }
 
-    fn complete_through(&mut self, applied: Slot, now: Time) {
         // The batches before an applied one have been applied too, or are lost.
-        let last = self.batches.iter().rfind(|batch| batch.is_within(applied));
-        let Some(batch) = last.filter(|batch| batch.through.commands > self.completed.commands)
-        else {
+        let Some(&batch) = self.open_batches().find(|batch| batch.is_within(applied)) else {
             return;
         };
-
-        let delay = now.since(batch.sent_at);
         self.completed.commands = batch.through.commands;
-        self.paces = [self.paces[1], divide(delay, batch.in_flight.commands)];
-        self.delay = delay;
-        self.bytes_per_second = per_second(batch.in_flight.bytes, delay);
-        if self.pressure != Pressure::None {
-            // The mean evens out mixed costs, and two slow batches in a row show a rise.
-            let (began, before) = self.pressure_began;
-            let mean = divide(now.since(began), self.completed.commands - before);
-            self.pace = mean.max(self.paces[0].min(self.paces[1]));
-            if batch.deadline < now {
-                self.pressure = Pressure::Standing;
-            }
-        }
-
-        // A quiescent group may notice only now what completed long ago.
-        if delay / 2 <= self.limit.delay_max {
-            let is_overloaded = self.pressure == Pressure::Standing;
-            self.work.on_completed(&batch.trial, batch.in_flight.commands, delay, is_overloaded);
-        }
+        self.round_bytes = batch.in_flight.bytes;
+        self.window.end_round(&batch.round, batch.in_flight.commands);
         self.recount();
+        if batch.deadline < work.ended {
+            self.on_late(now);
+        }
     }
 
     /// Records the total of the bytes whose callers have had their outcome.
@@ -445,23 +410,19 @@ impl Drain {
     }
 
     /// Records that no command waits.
-    pub(crate) fn on_queue_empty(&mut self) {
-        if self.pressure != Pressure::None && self.has_budget() {
-            self.pressure = Pressure::None;
-        }
+    #[inline]
+    pub(crate) fn on_queue_empty(&mut self, now: Time) {
+        self.paused_at = None;
+        self.window.on_queue_empty(self.in_flight().commands == 0, now);
     }
 
-    /// Records that a command has waited for too long.
-    pub(crate) fn on_expired(&mut self, now: Time) {
-        if self.pressure != Pressure::None {
-            self.on_work_refused(now);
+    /// Records that a command has missed its deadline, or would.
+    pub(crate) fn on_late(&mut self, now: Time) {
+        if self.window.on_late(now) {
+            let bytes_per_second =
+                per_second(self.round_bytes, Duration::from_nanos(self.window.delay));
+            self.refusal = Some((now, Overload { bytes_per_second, is_work: true }));
         }
-    }
-
-    fn on_work_refused(&mut self, now: Time) {
-        self.pressure = Pressure::Standing;
-        self.refusal =
-            Some((now, Overload { bytes_per_second: self.bytes_per_second, is_work: true }));
     }
 
     fn on_bytes_refused(&mut self, bytes_per_second: u64, now: Time) {
@@ -486,61 +447,31 @@ impl Drain {
         now.since(saturation.ended) <= self.limit.delay_max.saturating_mul(LIFETIME_DELAYS)
     }
 
-    /// Returns whether commands wait for the state machine.
-    pub(crate) fn is_held_by_work(&self) -> bool {
-        self.pressure != Pressure::None
-    }
-
-    /// Returns whether commands may be refused for what is queued before them.
+    /// Returns whether commands may be refused for the bytes that are queued before them.
     #[inline]
     pub(crate) fn is_saturated(&self) -> bool {
-        self.saturation.is_some() || self.pressure == Pressure::Standing
+        self.saturation.is_some()
     }
 
-    /// Returns whether a request cannot be expected to finish by its `deadline`, if `ahead` is queued
-    /// before it. The caller then refuses it.
+    /// Returns whether a request whose turn has come cannot finish by its `deadline`.
     #[inline]
-    pub(crate) fn is_too_late(
-        &mut self,
-        own: Amount,
-        ahead: Amount,
-        deadline: Time,
-        now: Time,
-    ) -> bool {
-        let may_be_late =
-            self.is_held_by_work() || self.saturation.is_some() || self.link.is_some();
-        may_be_late && self.is_late(own, ahead, deadline, now)
+    pub(crate) fn misses_deadline(&mut self, own: Amount, deadline: Time, now: Time) -> bool {
+        let is_late = own.commands > 0 && self.window.is_too_late(deadline, now);
+        if is_late {
+            self.on_late(now);
+        }
+        is_late || self.is_too_late(own.bytes, deadline, now)
+    }
+
+    /// Returns whether a request cannot finish by its `deadline`, if it and those that are queued
+    /// before it have `bytes`. The caller then refuses it.
+    #[inline]
+    pub(crate) fn is_too_late(&mut self, bytes: u64, deadline: Time, now: Time) -> bool {
+        (self.is_saturated() || self.link.is_some()) && self.are_bytes_late(bytes, deadline, now)
     }
 
     /// Not inlined, so that the check above is small enough to be.
     #[inline(never)]
-    fn is_late(&mut self, own: Amount, ahead: Amount, deadline: Time, now: Time) -> bool {
-        own.commands > 0 && self.is_work_late(ahead.commands, deadline, now)
-            || self.are_bytes_late(ahead.bytes + own.bytes, deadline, now)
-    }
-
-    /// Counts the request as one command. The cost of a group of them is only a guess.
-    fn is_work_late(&mut self, ahead: u64, deadline: Time, now: Time) -> bool {
-        let in_flight = self.in_flight().commands;
-        let is_late = match self.pressure {
-            Pressure::None => false,
-            // The queue may hold cheaper commands, so only what is in the log counts.
-            Pressure::Burst => {
-                in_flight > 0
-                    && multiply(self.pace, in_flight + 1).min(self.delay) > deadline.since(now)
-            }
-            // A command ends only with its batch, and waits for those of other nodes too.
-            Pressure::Standing => {
-                multiply(self.pace, in_flight + ahead + 1) + self.delay > usable_time(deadline, now)
-            }
-        };
-
-        if is_late {
-            self.on_work_refused(now);
-        }
-        is_late
-    }
-
     fn are_bytes_late(&mut self, bytes: u64, deadline: Time, now: Time) -> bool {
         if let Some(link) = self.link
             && link.delay > self.limit.delay_max / 8
@@ -556,7 +487,8 @@ impl Drain {
             return false;
         }
 
-        let nanos = usable_time(deadline, now).as_nanos();
+        // Rates vary, so a fifth of the time is kept in reserve.
+        let nanos = deadline.since(now).as_nanos() / 5 * 4;
         let in_time = nanos * u128::from(saturation.bytes_per_second) / 1_000_000_000;
         let is_too_late = u128::from(in_flight + bytes) > in_time;
         if is_too_late {
@@ -570,21 +502,6 @@ impl Drain {
     pub(crate) fn overload(&self, now: Time) -> Option<Overload> {
         self.refusal.filter(|(at, _)| now.since(*at) <= REPORTED_FOR).map(|(_, cause)| cause)
     }
-
-    /// Returns the cost per command, if the state machine is hardly ever idle.
-    pub(crate) fn bottleneck(&self, now: Time) -> Option<Duration> {
-        self.work.all.bottleneck(now).map(Duration::from_nanos)
-    }
-
-    /// Estimates the time that the state machine needs for this many slots.
-    pub(crate) fn time_for(&self, slots: u64) -> Duration {
-        Duration::from_nanos(self.work.all.per_batch().saturating_mul(slots))
-    }
-}
-
-/// Rates vary, so a fifth of the time until a deadline is kept in reserve.
-fn usable_time(deadline: Time, now: Time) -> Duration {
-    deadline.since(now) / 5 * 4
 }
 
 fn per_second(bytes: u64, time: Duration) -> u64 {

@@ -1,7 +1,8 @@
 //! Queues, limits and bookkeeping for client requests between admission and reply. Does no I/O.
 
 pub(crate) mod admission;
-pub(crate) mod cost;
+pub(crate) mod bottleneck;
+mod command_window;
 mod delay_limit;
 pub(crate) mod drain;
 pub(crate) mod failover;
@@ -23,4 +24,3 @@ mod variants;
 pub(crate) mod wait_list;
 pub(crate) mod waiters;
 pub(crate) mod window;
-mod work_limit;

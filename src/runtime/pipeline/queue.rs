@@ -125,7 +125,7 @@ struct Pending {
 /// The sum of the pending requests.
 #[derive(Debug, Default)]
 struct PendingSum {
-    amount: Amount,
+    bytes: u64,
     /// The number of those that have no command for the state machine.
     entries: usize,
 }
@@ -133,13 +133,13 @@ struct PendingSum {
 impl PendingSum {
     #[inline]
     fn add(&mut self, pending: &Pending) {
-        self.amount = self.amount.plus(pending.amount());
+        self.bytes += pending.amount().bytes;
         self.entries += usize::from(pending.commands == 0);
     }
 
     #[inline]
     fn remove(&mut self, pending: &Pending) {
-        self.amount = self.amount.minus(pending.amount());
+        self.bytes -= pending.amount().bytes;
         self.entries -= usize::from(pending.commands == 0);
     }
 }
@@ -292,7 +292,7 @@ impl Queue {
 
     /// Returns the size of the local commands that wait for a batch.
     pub(crate) fn pending_bytes(&self) -> usize {
-        self.sum.amount.bytes as usize
+        self.sum.bytes as usize
     }
 
     /// Sets the time after which the session is requested again.
@@ -312,6 +312,11 @@ impl Queue {
 
     pub(crate) fn forwarded_bytes(&self) -> usize {
         self.forwarded_bytes
+    }
+
+    /// Returns the peer whose forwarded commands are next.
+    pub(crate) fn next_forwarder(&self) -> Option<ReplicaId> {
+        self.forwarded.front().map(|(forwarded, _)| forwarded.from)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -349,7 +354,7 @@ impl Queue {
         let variant = self.variants.of(payload.start_of_first());
         let pending = Pending { tag, payload, waiting, commands, variant };
         if pending.tag.retried().is_none()
-            && self.drain.is_too_late(pending.amount(), ahead, deadline, now)
+            && self.drain.is_too_late(ahead + pending.amount().bytes, deadline, now)
         {
             self.late.push(pending.waiting);
             return;
@@ -359,17 +364,14 @@ impl Queue {
         self.pending.push(bucket as u64, pending);
     }
 
-    /// Estimates what is queued before a client's next command. Clients take turns, so one
+    /// Estimates the bytes that are queued before a client's next command. Clients take turns, so one
     /// with nothing queued waits for one command of each other.
     #[inline]
-    fn ahead_of(&self, bucket: ClientBucket) -> Amount {
-        let Amount { bytes, commands } = self.sum.amount;
+    fn ahead_of(&self, bucket: ClientBucket) -> u64 {
         if !self.drain.is_saturated() || self.pending.has(bucket.index() as u64) {
-            return self.sum.amount;
+            return self.sum.bytes;
         }
-
-        let turn = |sum| sum / self.pending.len().max(1) as u64 * self.pending.owners() as u64;
-        Amount { bytes: turn(bytes), commands: turn(commands) }
+        self.sum.bytes / self.pending.len().max(1) as u64 * self.pending.owners() as u64
     }
 
     /// Removes the retries whose session has been lost.
@@ -474,7 +476,7 @@ impl Queue {
         self.drain.on_answered(self.window.admission().all_completed_bytes(), now);
         self.window.measure(now);
         if self.pending.is_empty() {
-            self.drain.on_queue_empty();
+            self.drain.on_queue_empty(now);
         }
     }
 
@@ -660,7 +662,7 @@ impl Queue {
             while let (Some(bucket), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let amount = next.amount();
                 let deadline = next.waiting.deadline;
-                if !self.drain.has_room(amount.commands, next.variant, now) {
+                if !self.drain.has_room(amount.commands, next.variant, deadline, now) {
                     if self.sum.entries == 0 {
                         break;
                     }
@@ -670,11 +672,11 @@ impl Queue {
                 }
 
                 if deadline <= now {
-                    self.drain.on_expired(now);
+                    self.drain.on_late(now);
                 }
                 if deadline <= now
                     || next.tag.retried().is_none()
-                        && self.drain.is_too_late(amount, Amount::default(), deadline, now)
+                        && self.drain.misses_deadline(amount, deadline, now)
                 {
                     self.sum.remove(next);
                     self.late.extend(self.pending.pop().map(|pending| pending.waiting));
@@ -745,7 +747,7 @@ impl Queue {
         // Timeouts differ by client, so arrival order is not deadline order.
         let waiters = self.remove_if(|pending| pending.waiting.deadline <= now);
         if !waiters.is_empty() {
-            self.drain.on_expired(now);
+            self.drain.on_late(now);
         }
 
         let mut batches = Vec::new();

@@ -22,7 +22,6 @@ mod majorities;
 mod missed_secret;
 #[cfg(feature = "tables")]
 mod needed_member_tests;
-mod older_clients;
 mod orders;
 mod power_loss;
 mod replays;

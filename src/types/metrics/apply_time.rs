@@ -20,13 +20,22 @@ pub(crate) struct Work {
     pub(crate) commands: u64,
 }
 
-/// The work of all batches, and of those that had a command of this node.
+impl Work {
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        Self {
+            nanos: self.nanos.saturating_sub(earlier.nanos),
+            batches: self.batches.saturating_sub(earlier.batches),
+            commands: self.commands.saturating_sub(earlier.commands),
+        }
+    }
+}
+
+/// The work of the batches that had a command of this node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Totals {
-    pub(crate) all: Work,
-    pub(crate) own: Work,
-    /// When the last of the latter ended.
-    pub(crate) own_ended: Time,
+pub(crate) struct OwnWork {
+    pub(crate) total: Work,
+    /// When the last of them ended.
+    pub(crate) ended: Time,
 }
 
 #[derive(Debug, Default)]
@@ -100,10 +109,13 @@ impl ApplyTime {
         self.slow_queries.read()
     }
 
-    pub(crate) fn totals(&self) -> Totals {
-        let own = self.own.read();
-        let own_ended = Time::from_nanos(self.own_ended_nanos.load(Relaxed));
-        Totals { all: self.all.read(), own, own_ended }
+    pub(crate) fn all(&self) -> Work {
+        self.all.read()
+    }
+
+    pub(crate) fn own(&self) -> OwnWork {
+        let total = self.own.read();
+        OwnWork { total, ended: Time::from_nanos(self.own_ended_nanos.load(Relaxed)) }
     }
 
     /// Returns the time of all batches that have ended.

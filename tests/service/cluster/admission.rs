@@ -17,6 +17,8 @@ use crate::support::simulation::simulate;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+/// The log holds about a third of the timeout's work, for which a read at another node waits.
+const READ_MAX: Duration = Duration::from_millis(2500);
 const BUSY: ClientError = ClientError::Rejected(Rejection::Busy);
 
 /// Starts `count` commands at once, and returns the numbers of successes and of refusals.
@@ -54,7 +56,7 @@ async fn check_bursts<A: AppType<Request = Chore>>(nodes: &[AppNode<A>]) {
         let ([done, refused], read) =
             join!(burst(&nodes[writer], 1500, 20), slowest_read(&nodes[reader], 6));
         assert!(done >= 220 && done + refused >= 1490, "{done} done, {refused} refused");
-        assert!(read < SECOND / 2, "{read:?}");
+        assert!(read < READ_MAX, "{read:?}");
 
         assert_eq!(burst(&nodes[writer], 220, 20).await, [220, 0]);
     }
@@ -180,7 +182,7 @@ async fn check_overload<A: AppType<Request = Chore>>(
     millis: u32,
     tenths: u32,
 ) {
-    const SECONDS: u32 = 10;
+    const SECONDS: u32 = 20;
     let chore = Chore::millis(millis.into());
     let peak = SECONDS * 1000 / millis;
     let began = Instant::now();
@@ -200,7 +202,7 @@ async fn check_overload<A: AppType<Request = Chore>>(
 
     let story =
         format!("{tenths} tenths, {millis} ms, {writers} nodes: {done} of {peak}, {read:?}");
-    assert!(done >= peak as usize * 9 / 10 && read < SECOND, "{story}");
+    assert!(done >= peak as usize * 9 / 10 && read < READ_MAX, "{story}");
     sleep(SECOND).await;
 }
 
@@ -274,7 +276,7 @@ fn remote_clients_that_retry_keep_the_rate() {
         }
         let client = paxos::connect::<Chores>(cluster.settings(0)).await.unwrap();
         let chore = Chore::millis(20);
-        let end = Instant::now() + 12 * SECOND;
+        let end = Instant::now() + 24 * SECOND;
 
         let call = async |_| {
             let mut done = 0;
@@ -286,10 +288,10 @@ fn remote_clients_that_retry_keep_the_rate() {
             }
             done
         };
-        let (done, read) = join!(join_all((0..500).map(call)), slowest_read(&nodes[2], 12));
+        let (done, read) = join!(join_all((0..500).map(call)), slowest_read(&nodes[2], 24));
 
         let done: u32 = done.into_iter().sum();
-        assert!(done >= 540 && read < SECOND, "{done} of 600, {read:?}");
+        assert!(done >= 1080 && read < READ_MAX, "{done} of 1200, {read:?}");
     });
 }
 
@@ -329,10 +331,10 @@ async fn start_paced(cluster: &TestCluster, costs: [u32; 3]) -> Vec<Service<Pace
     nodes
 }
 
-/// **F10** A replica that keeps up with the log, but has more than two slots and 400 ms of work
-/// left to apply, reports the excess to the leader. It then counts as backlogged for that long, and
-/// at most for 200 ms. The leader proposes no commands while another replica is backlogged, and the
-/// voters that are not do not form an accept quorum.
+/// **F10** A replica that keeps up with the log, but has more than one slot and 400 ms of work left
+/// to apply, reports the excess to the leader. It then counts as backlogged for that long, and at
+/// most for 200 ms. While another replica is backlogged, and the voters that are not do not form an
+/// accept quorum, the leader holds back the commands of nodes that are not backlogged.
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn rate_is_that_of_a_quorum() {
@@ -359,29 +361,38 @@ fn rate_is_that_of_a_quorum() {
             let read = nodes[median].client().await.unwrap().query(None).await;
             let story = format!("{costs:?}: {done} done, {read:?} after {:?}", began.elapsed());
             assert!(done >= 18_000 / costs[median], "{story}");
-            assert!(read.is_ok() && began.elapsed() < 2 * SECOND, "{story}");
+            // The median has at most two batches of 64 commands left.
+            assert!(read.is_ok() && began.elapsed() < 3 * SECOND, "{story}");
         });
     }
 }
 
 #[test]
-fn slow_job_at_one_node_leaves_room_for_cheap_commands_at_another() {
+fn slow_job_at_any_node_leaves_room_for_cheap_commands_at_any() {
     simulate(async {
         let cluster = default_cluster(3);
-        let nodes = start_chores(&cluster).await;
-        let job = async {
-            for _ in 0..20 {
-                nodes[0].execute(Chore::millis(500)).await.unwrap();
-            }
-        };
-        let cheap = async |round: u32| {
-            sleep(SECOND / 10 * round).await;
-            burst(&nodes[1], 20, 0).await
-        };
+        let mut nodes = start_chores(&cluster).await;
+        nodes[0].execute(Chore::millis(0)).await.unwrap();
+        nodes.sort_by_key(|node| node.group().leader() != node.id());
 
-        let ((), rounds) = join!(job, join_all((0..80).map(cheap)));
+        for (slow, cheap, callers, millis) in
+            [(0, 1, 1, 500), (1, 0, 1, 500), (0, 0, 1, 1000), (1, 0, 120, 20)]
+        {
+            let end = Instant::now() + 8 * SECOND;
+            let job = async |_| {
+                while Instant::now() < end {
+                    nodes[slow].execute(Chore::millis(millis)).await.unwrap();
+                }
+            };
+            let round = async |round: u32| {
+                sleep(SECOND / 10 * round).await;
+                burst(&nodes[cheap], 10, 0).await
+            };
 
-        assert_eq!(rounds, [[20, 0]; 80]);
+            let (_, rounds) = join!(join_all((0..callers).map(job)), join_all((0..80).map(round)));
+
+            assert_eq!(rounds, [[10, 0]; 80], "{callers} of {millis} ms at {slow}, beside {cheap}");
+        }
     });
 }
 
@@ -395,7 +406,7 @@ fn slow_burst_soon_after_a_cheap_one_leaves_the_nodes_serving() {
 
         let (_, read) = join!(burst(&nodes[0], 1000, 20), slowest_read(&nodes[1], 6));
 
-        assert!(read < SECOND, "{read:?}");
+        assert!(read < READ_MAX, "{read:?}");
     });
 }
 

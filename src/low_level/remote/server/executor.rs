@@ -132,17 +132,7 @@ impl<M: StateMachine> NodeExecutor<M> {
 
         match request.operation {
             Operation::Command(name, payload) => {
-                // Clients up to release 0.1.7 send no patience, and give only one attempt's timeout.
-                let is_attempt = name.is_some() && request.patience.is_none();
-                let late_at =
-                    is_attempt.then(|| self.shared.clock.now().after(request.timeout / 2));
-                let is_late = |at| self.shared.is_held_by_work() || self.shared.clock.now() >= at;
-
                 match self.propose(&client, name, payload, removes_defaults).await {
-                    // Such a client may have time left, but would not try again after `Busy`.
-                    Err(ClientError::Rejected(Rejection::Busy)) if late_at.is_some_and(is_late) => {
-                        Err(ClientError::Rejected(Rejection::NoLeader))
-                    }
                     // An older client would close the link at an error that it does not know.
                     Err(ClientError::Rejected(Rejection::Unsupported(why)))
                         if !removes_defaults =>

@@ -1,7 +1,7 @@
 //! Feeds the admission controller, and makes a leader wait for the state machines of a quorum
 //! (rules F6 and F10).
 //!
-//! A node limits its commands by what they cost its own state machine. If that is the fastest, the
+//! A node limits its commands by the delay at its own state machine. If that is the fastest, the
 //! others would fall ever further behind, and so they tell the leader.
 //!
 //! # Invariants
@@ -19,11 +19,14 @@ use super::{Deps, Requests};
 use crate::runtime::driver::links::upgrade::BACKLOGS;
 use crate::runtime::driver::{Env, Links, ProgressTracker};
 use crate::runtime::wire::frame::HostFrame;
+use crate::types::metrics::apply_time::Work;
 
 /// A linearizable read waits for the backlog, and should take well under a second.
 const BACKLOG_MAX: Duration = Duration::from_millis(400);
-/// So many slots are no backlog, however slow: one is being applied, and the next must be ready.
-const SLOTS_MIN: u64 = 2;
+/// The slot that is being applied is no backlog, however slow.
+const SLOTS_MIN: u64 = 1;
+/// The time for a slot is the mean of one to two such periods with work.
+const PERIOD: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -33,9 +36,25 @@ pub(super) struct Backlogs {
     until: BTreeMap<ReplicaId, Time>,
     /// The earliest time of this replica's next report.
     report_at: Time,
+    /// The totals of the work at the starts of the previous period and of the current one.
+    periods: [Work; 2],
+    period_ends: Time,
 }
 
 impl Backlogs {
+    #[inline]
+    fn on_work(&mut self, total: Work, now: Time) {
+        if now >= self.period_ends && total != self.periods[1] {
+            self.periods = [self.periods[1], total];
+            self.period_ends = now.after(PERIOD);
+        }
+    }
+
+    fn time_for(&self, slots: u64, total: Work) -> Duration {
+        let recent = total.since(self.periods[0]);
+        Duration::from_nanos((recent.nanos / recent.batches.max(1)).saturating_mul(slots))
+    }
+
     #[inline]
     pub(super) fn wake_at(&self, now: Time) -> Option<Time> {
         if self.until.is_empty() {
@@ -46,19 +65,20 @@ impl Backlogs {
 }
 
 impl Requests {
-    /// Tells the queue what has completed, and at what cost.
+    /// Tells the queue what has completed.
     pub(crate) fn measure_admission(
         &mut self,
         deps: &mut Deps<'_>,
         progress: &ProgressTracker,
         now: Time,
     ) {
-        // In this order, the totals include the slot.
+        // In this order, the work includes the slot.
         let applied = deps.env.shared.applied();
         let meter = &deps.env.shared.meters.apply_time;
-        self.queue.drain.on_applied(applied, meter.totals(), now);
+        self.queue.drain.on_applied(applied, meter.own(), now);
         self.queue.measure(now);
-        deps.env.shared.set_held_by_work(self.queue.drain.is_held_by_work());
+        let total = meter.all();
+        self.backlogs.on_work(total, now);
 
         // A replica that replays its log, or is stuck, would hold the leader back for too long. One
         // that runs a long query catches up afterwards.
@@ -68,14 +88,18 @@ impl Requests {
             && self.backlogs.report_at <= now
             && progress.is_current()
         {
-            self.report_backlog(deps.env, deps.links, self.queue.drain.time_for(slots), now);
+            self.report_backlog(deps.env, deps.links, self.backlogs.time_for(slots, total), now);
         }
+    }
+
+    /// Returns the cost per command, if the state machine is hardly ever idle.
+    pub(crate) fn measure_commands(&mut self, env: &Env, now: Time) -> Option<Duration> {
+        self.slow_commands.observe(env.shared.meters.apply_time.all(), now)
     }
 
     /// Returns the cost per query, if queries hardly ever leave the state machine to the commands.
     pub(crate) fn measure_queries(&mut self, env: &Env, now: Time) -> Option<Duration> {
-        self.query_cost.on_total(env.shared.meters.apply_time.slow_queries(), now);
-        self.query_cost.bottleneck(now).map(Duration::from_nanos)
+        self.slow_queries.observe(env.shared.meters.apply_time.slow_queries(), now)
     }
 
     fn report_backlog(&mut self, env: &Env, links: &mut Links, backlog: Duration, now: Time) {
@@ -98,7 +122,8 @@ impl Requests {
         until.insert(from, now.after(excess.min(PAUSE_MAX)));
     }
 
-    /// Returns whether every accept quorum has a voter with too long a backlog.
+    /// Returns whether every accept quorum has a voter with too long a backlog, which the sender of the
+    /// next commands does not share.
     pub(crate) fn awaits_quorum_backlog(&mut self, deps: &Deps<'_>, now: Time) -> bool {
         let until = &mut self.backlogs.until;
         if until.is_empty() {
@@ -106,12 +131,19 @@ impl Requests {
         }
 
         until.retain(|_, until| *until > now);
-        if until.keys().all(|id| *id == deps.env.id) {
+        // Such a sender sees the delay itself, and its window already limits it.
+        let own = (self.queue.pending() > 0).then_some(deps.env.id);
+        let mut senders = own.into_iter().chain(self.queue.next_forwarder());
+        if senders.all(|id| until.contains_key(&id)) || until.keys().all(|id| *id == deps.env.id) {
             return false;
         }
 
         let membership = deps.replica.membership();
         let keeping_up = membership.voters_where(|id| !until.contains_key(&id));
-        !membership.quorums().is_accept_quorum(keeping_up)
+        let waits = !membership.quorums().is_accept_quorum(keeping_up);
+        if waits {
+            self.queue.drain.on_paused(now);
+        }
+        waits
     }
 }

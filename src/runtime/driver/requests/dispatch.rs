@@ -318,7 +318,7 @@ impl Requests {
         now: Time,
     ) {
         deps.links.on_link_answer(deps.timing, leader, Numbered::Forward(sequence), now);
-        self.queue.drain.on_taken(sequence, slot, deps.timing.round_trip_to(leader), now);
+        self.queue.drain.on_taken(sequence, slot);
         if let Some(forwarded_batch) = self.forwarder.answered(leader, sequence) {
             deps.env.shared.meters.forwards_taken.add(1);
             self.report_slot(deps.env, forwarded_batch.numbers, slot, ballot);

@@ -22,7 +22,7 @@ use self::deadlines::Deadlines;
 use self::dispatch::ForwardedBatch;
 use crate::base::clock::earliest;
 use crate::runtime::driver::{ClockWatch, Env, Links, Log, Timing, client_id};
-use crate::runtime::pipeline::cost::Cost;
+use crate::runtime::pipeline::bottleneck::Bottleneck;
 use crate::runtime::pipeline::failover::Failover;
 use crate::runtime::pipeline::forward::{Forwarder, ReplayWindow};
 use crate::runtime::pipeline::queue::{PendingBatch, Queue, Request};
@@ -40,7 +40,8 @@ pub(super) struct Requests {
     replay_window: ReplayWindow,
     failover: Failover,
     backlogs: Backlogs,
-    query_cost: Cost,
+    slow_commands: Bottleneck,
+    slow_queries: Bottleneck,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,
     random: u64,
@@ -97,7 +98,8 @@ impl Requests {
             replay_window: ReplayWindow::default(),
             failover: Failover::new(config.election_timeout),
             backlogs: Backlogs::default(),
-            query_cost: Cost::default(),
+            slow_commands: Bottleneck::default(),
+            slow_queries: Bottleneck::default(),
             rounds: VecDeque::new(),
             random: env.clock.seed() | 1, // Xorshift never leaves zero.
         }
@@ -152,7 +154,7 @@ impl Requests {
 
     /// Ends the proposals that are committed, applied or not. Returns whether there were any.
     pub(super) fn end_committed_rounds(&mut self, env: &Env, committed: Slot, now: Time) -> bool {
-        self.queue.drain.on_committed(committed, now);
+        self.queue.drain.on_committed(committed);
         !self.rounds.is_empty() && self.end_rounds(env, committed, now)
     }
 

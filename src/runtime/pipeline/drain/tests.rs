@@ -37,7 +37,8 @@ struct Node {
     drain: Drain,
     queue: VecDeque<Call>,
     answered_bytes: u64,
-    totals: Totals,
+    work: OwnWork,
+    counts: Counts,
 }
 
 struct Entry {
@@ -66,7 +67,9 @@ struct Model {
     committed: usize,
     applied: usize,
     link_free_at: Time,
-    counts: Counts,
+    /// The time that the state machine has worked.
+    busy: Duration,
+    backlog_max: Duration,
 }
 
 impl Model {
@@ -74,7 +77,13 @@ impl Model {
         let node = |_| {
             let mut drain = Drain::new();
             drain.set_timeout(TIMEOUT, speeds.latency * 2);
-            Node { drain, queue: VecDeque::new(), answered_bytes: 0, totals: Totals::default() }
+            Node {
+                drain,
+                queue: VecDeque::new(),
+                answered_bytes: 0,
+                work: OwnWork::default(),
+                counts: Counts::default(),
+            }
         };
         Self {
             speeds,
@@ -84,7 +93,8 @@ impl Model {
             committed: 0,
             applied: 0,
             link_free_at: Time::ZERO,
-            counts: Counts::default(),
+            busy: Duration::ZERO,
+            backlog_max: Duration::ZERO,
         }
     }
 
@@ -93,13 +103,12 @@ impl Model {
     }
 
     fn offer(&mut self, index: usize, cost: Duration) {
-        let own = self.amount(1);
-        let ahead = self.amount(self.nodes[index].queue.len());
+        let queued = self.amount(self.nodes[index].queue.len() + 1);
         let deadline = self.now.after(TIMEOUT);
 
         let node = &mut self.nodes[index];
-        if node.drain.is_too_late(own, ahead, deadline, self.now) {
-            self.counts.refused += 1;
+        if node.drain.is_too_late(queued.bytes, deadline, self.now) {
+            node.counts.refused += 1;
         } else {
             node.queue.push_back(Call { cost, deadline });
         }
@@ -116,16 +125,16 @@ impl Model {
         self.answer();
 
         for node in &mut self.nodes {
-            node.drain.on_applied(Slot::new(self.applied as u64), node.totals, now);
+            node.drain.on_applied(Slot::new(self.applied as u64), node.work, now);
             node.drain.on_answered(node.answered_bytes, now);
-            node.drain.on_committed(Slot::new(self.committed as u64), now);
+            node.drain.on_committed(Slot::new(self.committed as u64));
             while node.queue.front().is_some_and(|call| call.deadline <= now) {
                 node.queue.pop_front();
-                node.drain.on_expired(now);
-                self.counts.refused += 1;
+                node.drain.on_late(now);
+                node.counts.refused += 1;
             }
             if node.queue.is_empty() {
-                node.drain.on_queue_empty();
+                node.drain.on_queue_empty(now);
             }
         }
     }
@@ -136,22 +145,18 @@ impl Model {
             let expired = entry.calls.partition_point(|call| call.deadline < self.now);
             let answered = if is_applied { entry.calls.len() } else { expired };
             entry.calls.drain(..answered);
-            self.nodes[entry.node].answered_bytes += answered as u64 * self.speeds.command_bytes;
-            self.counts.timed_out += expired as u64;
-            self.counts.acknowledged += (answered - expired) as u64;
+            let node = &mut self.nodes[entry.node];
+            node.answered_bytes += answered as u64 * self.speeds.command_bytes;
+            node.counts.timed_out += expired as u64;
+            node.counts.acknowledged += (answered - expired) as u64;
 
             if is_applied {
-                let backlog = entry.applied_at.since(entry.committed_at);
-                self.counts.backlog_max = self.counts.backlog_max.max(backlog);
+                self.backlog_max = self.backlog_max.max(entry.applied_at.since(entry.committed_at));
+                self.busy += Duration::from_nanos(entry.work.nanos);
                 self.applied += 1;
-                let add = |total: &mut Work| {
-                    total.nanos += entry.work.nanos;
-                    total.batches += 1;
-                    total.commands += entry.work.commands;
-                };
-                self.nodes.iter_mut().for_each(|node| add(&mut node.totals.all));
-                add(&mut self.nodes[entry.node].totals.own);
-                self.nodes[entry.node].totals.own_ended = self.now;
+                node.work.total.nanos += entry.work.nanos;
+                node.work.total.batches += 1;
+                node.work.ended = self.now;
             }
         }
     }
@@ -159,12 +164,14 @@ impl Model {
     fn send_batch(&mut self, index: usize) -> bool {
         let own = self.amount(1);
         let now = self.now;
-        let Node { drain, queue, .. } = &mut self.nodes[index];
+        let Node { drain, queue, counts, .. } = &mut self.nodes[index];
         let mut calls = Vec::new();
-        while !queue.is_empty() && drain.has_room(1, Variant::default(), now) {
-            let call = queue.pop_front().expect("the queue is not empty");
-            if drain.is_too_late(own, Amount::default(), call.deadline, now) {
-                self.counts.refused += 1;
+        while let Some(&call) = queue.front()
+            && drain.has_room(1, Variant::default(), call.deadline, now)
+        {
+            queue.pop_front();
+            if drain.misses_deadline(own, call.deadline, now) {
+                counts.refused += 1;
             } else {
                 drain.on_sent(own, Variant::default(), call.deadline);
                 calls.push(call);
@@ -206,7 +213,7 @@ impl Model {
             }
             self.tick();
         }
-        core::mem::take(&mut self.counts)
+        self.take_counts()
     }
 
     /// Offers `count` commands at once at each node, and waits until no work is left.
@@ -218,7 +225,20 @@ impl Model {
         {
             self.tick();
         }
-        core::mem::take(&mut self.counts)
+        self.take_counts()
+    }
+
+    /// Returns what has ended at all nodes since the last call.
+    fn take_counts(&mut self) -> Counts {
+        let backlog_max = core::mem::take(&mut self.backlog_max);
+        let mut sum = Counts { backlog_max, ..Counts::default() };
+        for node in &mut self.nodes {
+            let counts = core::mem::take(&mut node.counts);
+            sum.acknowledged += counts.acknowledged;
+            sum.refused += counts.refused;
+            sum.timed_out += counts.timed_out;
+        }
+        sum
     }
 
     fn rest(&mut self, seconds: u64) {
@@ -230,11 +250,12 @@ fn draw_speeds(rng: &mut Rng) -> Speeds {
     Speeds { nodes: rng.pick(&[1, 3]), latency: MILLI * rng.pick(&[1, 5, 20, 100]), ..FAST }
 }
 
-/// **F7** A node refuses a command as `Busy`, on arrival or when its turn comes, if at the measured
-/// rate it could not finish in four fifths of its remaining time. The rate of bytes counts only
-/// after two measurements under a full load, of which the second is at most half as high again. The
-/// rate of commands counts only from when the limit on work has made a command too late, until no
-/// command waits. A command whose deadline has passed is never proposed from the queue.
+/// **F7** A node refuses a command as `Busy` only if its deadline has passed in the queue, or
+/// cannot be met at the observed delay. For bytes, that is the rate of two measurements under a
+/// full load, of which the second is at most half as high again, and four fifths of the command's
+/// remaining time. For commands, it holds only from when one has missed its deadline while the
+/// window was full, until none waits: a command is then refused at its turn, if it has less than
+/// twice the longest delay since.
 #[test]
 fn overload_keeps_the_peak_rate_and_a_short_backlog() {
     for seed in 0..SEEDS {
@@ -245,18 +266,19 @@ fn overload_keeps_the_peak_rate_and_a_short_backlog() {
         let rate = peak * rng.pick(&[12, 30, 100]) / 10;
 
         let mut model = Model::new(speeds);
-        for (seconds, timeouts_max) in [(15, peak), (15, peak / 2)] {
+        for (seconds, timeouts_max) in [(30, peak * 2), (30, peak)] {
             let counts = model.load(rng, seconds, rate, |_| MILLI * millis);
             let story = format!("seed {seed}: {rate} of {millis} ms, {speeds:?}, {counts:?}");
             assert!(counts.acknowledged >= peak * seconds * 9 / 10, "{story}");
             assert!(counts.timed_out <= timeouts_max, "{story}");
-            assert!(counts.backlog_max < 900 * MILLI + speeds.latency * 5, "{story}");
+            assert!(counts.backlog_max < TIMEOUT / 2, "{story}");
         }
     }
 }
 
 #[test]
 fn mixed_costs_keep_the_state_machine_busy_and_the_backlog_bounded() {
+    let mut sum = Counts::default();
     for seed in 0..SEEDS {
         let rng = &mut Rng::new(seed, 0);
         let speeds = draw_speeds(rng);
@@ -267,11 +289,14 @@ fn mixed_costs_keep_the_state_machine_busy_and_the_backlog_bounded() {
         let mut model = Model::new(speeds);
         let counts = model.load(rng, 30, 300, cost);
         let story = format!("seed {seed}: one in {one_in}, {speeds:?}, {counts:?}");
-        let total = model.nodes[0].totals.all;
-        assert!(Duration::from_nanos(total.nanos) >= Duration::from_secs(21), "{total:?}, {story}");
-        assert!(counts.timed_out <= counts.acknowledged / 4, "{story}");
+        assert!(model.busy >= Duration::from_secs(21), "{:?}, {story}", model.busy);
         assert!(counts.backlog_max < 2 * TIMEOUT, "{story}");
+        sum.acknowledged += counts.acknowledged;
+        sum.timed_out += counts.timed_out;
     }
+
+    // One unlucky batch decides a single run.
+    assert!(sum.timed_out <= sum.acknowledged / 5, "{sum:?}");
 }
 
 #[test]
@@ -344,6 +369,48 @@ fn overhead_of_a_batch_is_not_taken_for_the_cost_of_commands() {
 }
 
 #[test]
+fn burst_on_a_machine_that_pays_for_each_batch_succeeds() {
+    for (millis, count) in [(20, 50_000), (350, 3000), (350, 20_000), (700, 3000), (1000, 100)] {
+        let mut model = Model::new(Speeds { per_batch: MILLI * millis, ..FAST });
+        for _ in 0..2 {
+            let counts = model.burst(count, Duration::ZERO);
+            assert_eq!(counts.acknowledged, count, "{millis} ms: {counts:?}");
+            model.rest(3);
+        }
+    }
+}
+
+/// The job has this many callers, each of which sends one command after another.
+#[test]
+fn slow_job_costs_no_cheap_command_at_any_node() {
+    for (callers, millis) in [(1, 500), (1, 1500), (4, 300), (150, 20), (2000, 20)] {
+        for (job_node, per_second) in [(0, 50), (0, 1000), (1, 50), (1, 1000)] {
+            // Commands of one node share its queue, so an overload there is theirs too.
+            if job_node == 0 && callers > 4 {
+                continue;
+            }
+
+            let mut model = Model::new(Speeds { nodes: 2, ..FAST });
+            for tick in 0..20_000 {
+                let is_slow = |call: &&Call| !call.cost.is_zero();
+                let sent = model.log[model.applied..].iter().flat_map(|entry| &entry.calls);
+                let waiting = sent.chain(&model.nodes[job_node].queue).filter(is_slow).count();
+                (waiting..callers).for_each(|_| model.offer(job_node, MILLI * millis));
+                if tick % (1000 / per_second) == 0 {
+                    model.offer(0, Duration::ZERO);
+                }
+                model.tick();
+            }
+
+            let cheap = &model.nodes[0].counts;
+            let story = format!("{callers} of {millis} ms at {job_node}, {per_second}: {cheap:?}");
+            assert_eq!((cheap.refused, cheap.timed_out), (0, 0), "{story}");
+            assert!(model.busy >= Duration::from_secs(17), "{story}");
+        }
+    }
+}
+
+#[test]
 fn narrow_link_carries_its_rate_and_the_excess_is_refused() {
     for (command_bytes, bytes_per_second) in
         [(500_000, 6_000_000), (500_000, 600_000), (100, 3000), (20_000, 20_000)]
@@ -382,26 +449,25 @@ fn has_room_after(amount: Amount, event: impl Fn(&mut Drain), now: Time) -> bool
     drain.on_forwarded(1, 7);
 
     event(&mut drain);
-    drain.on_applied(Slot::new(3), Totals::default(), deadline);
+    drain.on_applied(Slot::new(3), OwnWork::default(), deadline);
     drain.on_answered(amount.bytes, deadline);
-    drain.has_room(1, Variant::default(), now)
+    drain.has_room(1, Variant::default(), now.after(TIMEOUT), now)
 }
 
-/// **F6** A node proposes or forwards a command only while what it has in flight is below three
+/// **F6** A node proposes or forwards a command only while what it has in flight is below two
 /// limits. Its bytes are fewer than it has seen complete within half of the request timeout, at
-/// first 256 KiB. Its work, at the recent cost on the node's own state machine, is at most 100 ms
-/// more than a commit takes. Its commands of each variant are fewer than twice as many as have just completed
-/// together, or four times if the limit was reached, and at first 4. A command that has timed out
-/// stays in flight until its slot, or a later one of this node, is applied. A node with nothing in
-/// flight may send one command. So may one whose last batch is not committed after 1 s, or after 5
-/// s if its bytes are at their limit.
+/// first 256 KiB. Its commands are fewer than it has seen complete within a third of that timeout,
+/// and for each variant at most a multiple of what has just completed together, at first 4. A
+/// command that has timed out stays in flight until its slot, or a later one of this node, is
+/// applied. A node with nothing in flight may send one command. So may one whose last batch is not
+/// committed after 1 s, or after 5 s if its bytes are at their limit.
 #[test]
 fn batch_that_has_timed_out_holds_others_back_until_it_ends_or_may_be_lost() {
     let soon = Time::ZERO.after(MILLI);
-    let taken = |slot| move |drain: &mut Drain| drain.on_taken(7, Slot::new(slot), MILLI, soon);
+    let taken = |slot| move |drain: &mut Drain| drain.on_taken(7, Slot::new(slot));
     let committed = |drain: &mut Drain| {
         taken(4)(drain);
-        drain.on_committed(Slot::new(4), soon);
+        drain.on_committed(Slot::new(4));
         drain.on_leader_change();
     };
 

@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, mem, panic, thread};
 
@@ -46,6 +46,13 @@ static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 /// Makes all later output of this module non-blocking, and replaces the panic hook with one that
 /// uses it. With [`LogFormat::Json`], each message becomes a JSON object. Further calls do nothing.
 pub fn start(format: LogFormat) -> Result<(), ProcessError> {
+    start_streams(format)?;
+    replace_panic_hook();
+    Ok(())
+}
+
+/// Like [`start`], but leaves the panic hook alone.
+pub(super) fn start_streams(format: LogFormat) -> Result<(), ProcessError> {
     if STDERR.get().is_some() {
         return Ok(());
     }
@@ -58,21 +65,30 @@ pub fn start(format: LogFormat) -> Result<(), ProcessError> {
     let stdout = spawn(duplicate(&io::stdout()), None)?;
     let stderr = spawn(duplicate(&io::stderr()), Some(dropped_notice))?;
     STDOUT.get_or_init(|| stdout);
-
-    let stderr = STDERR.get_or_init(|| stderr);
-    // The default hook would block the panicking thread, and its node would never stop.
-    panic::set_hook(Box::new(|info| {
-        let backtrace = std::backtrace::Backtrace::capture();
-        let thread = thread::current();
-        let mut text = format!("thread '{}' {info}\n", thread.name().unwrap_or("<unnamed>"));
-        if backtrace.status() == std::backtrace::BacktraceStatus::Captured {
-            text.push_str(&backtrace.to_string());
-        }
-        stderr.push(json(Level::ERROR, &text).unwrap_or(text));
-        // The process may abort next.
-        stderr.wait_until_written(Instant::now() + BACKLOG_TIMEOUT);
-    }));
+    STDERR.get_or_init(|| stderr);
     Ok(())
+}
+
+/// The default hook would block the panicking thread, and its node would never stop.
+pub(super) fn replace_panic_hook() {
+    static REPLACED: Once = Once::new();
+
+    REPLACED.call_once(|| panic::set_hook(Box::new(print_panic)));
+}
+
+fn print_panic(info: &panic::PanicHookInfo<'_>) {
+    let backtrace = std::backtrace::Backtrace::capture();
+    let thread = thread::current();
+    let mut text = format!("thread '{}' {info}\n", thread.name().unwrap_or("<unnamed>"));
+    if backtrace.status() == std::backtrace::BacktraceStatus::Captured {
+        text.push_str(&backtrace.to_string());
+    }
+
+    print(&STDERR, io::stderr(), json(Level::ERROR, &text).unwrap_or(text));
+    // The process may abort next.
+    if let Some(stderr) = STDERR.get() {
+        stderr.wait_until_written(Instant::now() + BACKLOG_TIMEOUT);
+    }
 }
 
 /// Sends the log to each of `outputs`: `stdout`, `stderr`, or a file to append to. Call it after

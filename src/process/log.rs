@@ -20,10 +20,14 @@ pub fn start(level: Level, format: LogFormat) -> Result<(), ProcessError> {
 /// `paxos::requests=debug,my_service=warn`. A level without a target replaces `level`.
 pub fn start_filtered(level: Level, filter: &str, format: LogFormat) -> Result<(), ProcessError> {
     let targets = filter::targets(level, filter)?;
-    console::start(format)?;
+    console::start_streams(format)?;
 
     let subscriber = tracing_subscriber::registry().with(targets).with(Lines(format));
-    tracing::subscriber::set_global_default(subscriber).map_err(|_| ProcessError::SubscriberExists)
+    tracing::subscriber::set_global_default(subscriber)
+        .map_err(|_| ProcessError::SubscriberExists)?;
+    // A program that has its own subscriber may also have a hook that logs panics there.
+    console::replace_panic_hook();
+    Ok(())
 }
 
 /// Writes each event with the fields of the spans around it.

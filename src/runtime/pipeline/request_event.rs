@@ -4,20 +4,34 @@
 //!
 //! - A request logs one event in a process, in the span in which it began, also if it is cancelled.
 //!   A handle that passes it to another handle therefore lends that one its timeline.
+//! - Beginning a request asks the subscriber nothing that could affect another event.
 
 use core::ops::Deref;
 use core::time::Duration;
 
 use futures::future::Either;
 use paxos_core::ids::{GroupId, ReplicaId, RequestNumber, Slot};
-use tracing::Level;
+use tracing::callsite::DefaultCallsite;
+use tracing::{Level, Metadata, Span};
 
-use crate::runtime::pipeline::timeline::{Kind, Record, Stage, Timeline};
+use crate::runtime::pipeline::timeline::{Kind, Record, Stage, Timeline, may_be_on};
 #[cfg(feature = "service")]
 use crate::types::error::ClientError;
 use crate::types::request::Consistency;
 
 const TARGET: &str = "paxos::requests";
+
+/// Stands for the event, and caches whether any subscriber may want it. `tracing::enabled!` would ask
+/// the layers' filters, and a filter that refuses then also drops the thread's next event.
+static CALLSITE: DefaultCallsite = DefaultCallsite::new(&METADATA);
+static METADATA: Metadata<'static> = tracing::metadata! {
+    name: "request ended",
+    target: TARGET,
+    level: Level::DEBUG,
+    fields: &[],
+    callsite: &CALLSITE,
+    kind: tracing::metadata::Kind::EVENT,
+};
 
 tokio::task_local! {
     /// A timeline that the next request may continue, and its number of owners when it was lent.
@@ -32,7 +46,7 @@ impl RequestEvent {
     /// Begins a request, or continues the one that was lent to this call.
     #[inline]
     pub(crate) fn begin(kind: Kind) -> Self {
-        let is_enabled = tracing::event_enabled!(target: TARGET, Level::DEBUG);
+        let is_enabled = may_be_on() && !CALLSITE.interest().is_never();
         Self(if is_enabled { continue_or_start(kind) } else { Timeline::default() })
     }
 
@@ -108,7 +122,9 @@ fn release(timeline: &Timeline) {
 
     // The subscriber may be slow, and the driver must not wait for it at the record's lock.
     if let Some(record) = ended.flatten() {
-        record.span.in_scope(|| log(&record));
+        // A subscriber may log or time each entry into a span.
+        let _entered = (Span::current() != record.span).then(|| record.span.enter());
+        log(&record);
     }
 }
 

@@ -3,6 +3,7 @@
 mod deadlines;
 mod executors;
 mod handles;
+mod own_log;
 mod queries;
 mod request_events;
 mod spans;

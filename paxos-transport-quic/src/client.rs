@@ -143,7 +143,7 @@ impl QuicConnector {
         let roster = SharedRoster::new(roster, Form::Certificate);
         let order = nodes.iter().map(|node| node.id).collect();
         let expiry = ExpiryWatch::start(&identity, "client".into());
-        let resolver = Resolver::for_client();
+        let resolver = Resolver::default();
         let state =
             Arc::new(ConnectorState { identity, roster, limits, endpoints, send_errors, resolver });
         Ok(Self { state, order, _expiry: expiry })

@@ -7,16 +7,13 @@
 //!
 //! - A name has at most one lookup under way.
 //! - Only the first lookup of a name delays its callers by more than [`SLOW`].
-//! - Silence or a server's failure does not replace a name's last good answer.
-//! - A denial replaces it, but not while a member with that address is linked: DNS may deny a name by
-//!   mistake, and the link needs further connections.
+//! - A failed lookup never replaces a name's last good answer, because it may be an outage.
 
-use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use paxos_env::time;
@@ -33,14 +30,12 @@ const REPORTED_FOR: Duration = Duration::from_secs(30);
 const NAMES_MAX: usize = 4096;
 
 type Failure = (io::ErrorKind, String);
-/// Returns the addresses of the members that have a link.
-type Linked = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 #[derive(Debug, Default)]
 struct Name {
     answer: Option<Result<Vec<SocketAddr>, Failure>>,
-    /// A denial that is newer than a good `answer`.
-    denial: Option<Failure>,
+    /// Whether the last lookup failed.
+    has_failed: bool,
     /// The start of the lookup that is under way.
     began: Option<Instant>,
     /// The end of the last lookup, and the time that it took.
@@ -52,29 +47,9 @@ impl Name {
         let took = self.began.take().map(time::since).unwrap_or_default();
         self.last = Some((time::now(), took));
 
-        match found.map_err(|error| (error.kind(), error.to_string())) {
-            Err(failure) if matches!(self.answer, Some(Ok(_))) => {
-                if failure.0 == io::ErrorKind::NotFound {
-                    self.denial = Some(failure);
-                }
-            }
-            found => {
-                self.answer = Some(found);
-                self.denial = None;
-            }
-        }
-    }
-
-    /// Drops a good answer that has been denied, unless one of the `linked` addresses is `name` or
-    /// one of its records.
-    fn apply_denial(&mut self, name: &str, linked: &[String]) {
-        let Some(Ok(records)) = &self.answer else { return };
-        let is_same = |address: &String| {
-            address.eq_ignore_ascii_case(name)
-                || address.parse().is_ok_and(|address| records.contains(&address))
-        };
-        if let Some(denial) = self.denial.take_if(|_| !linked.iter().any(is_same)) {
-            self.answer = Some(Err(denial));
+        self.has_failed = found.is_err();
+        if found.is_ok() || !matches!(self.answer, Some(Ok(_))) {
+            self.answer = Some(found.map_err(|error| (error.kind(), error.to_string())));
         }
     }
 
@@ -91,26 +66,13 @@ impl Name {
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Resolver {
     /// Each name in lower case.
     names: Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>,
-    pub(crate) linked: OnceLock<Linked>,
-    ignores_denials: bool,
-}
-
-impl fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolver").field("names", &self.names).finish_non_exhaustive()
-    }
 }
 
 impl Resolver {
-    /// A client's dial to a former address disturbs nobody, and it may need that address to fail over.
-    pub(crate) fn for_client() -> Self {
-        Self { ignores_denials: true, ..Self::default() }
-    }
-
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<watch::Sender<Name>>>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -129,10 +91,6 @@ impl Resolver {
         drop(timeout(patience, changes.wait_for(|known| known.began.is_none())).await);
         drop(changes.wait_for(|known| known.answer.is_some()).await);
 
-        if !self.ignores_denials && entry.borrow().denial.is_some() {
-            let linked = self.linked.get().map(|linked| linked()).unwrap_or_default();
-            entry.send_modify(|known| known.apply_denial(name, &linked));
-        }
         let answer = entry.borrow().answer.clone().expect("an answer is never removed");
         answer.map_err(|(kind, text)| io::Error::new(kind, text))
     }
@@ -148,6 +106,11 @@ impl Resolver {
         if entry.borrow().answer.is_none() {
             drop(entry.subscribe().wait_for(|known| known.answer.is_some()).await);
         }
+    }
+
+    /// Returns whether the last lookup of `name` has failed.
+    pub(crate) fn has_failed(&self, name: &str) -> bool {
+        self.names().get(&name.to_ascii_lowercase()).is_some_and(|known| known.borrow().has_failed)
     }
 
     /// Returns the next answer for `name` that has none of the `former` addresses, if there are any.

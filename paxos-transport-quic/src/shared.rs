@@ -160,20 +160,6 @@ impl Shared {
         }
     }
 
-    /// Lets the resolver keep the addresses of linked members when DNS denies their names.
-    pub(crate) fn show_links_to_resolver(self: &Arc<Self>) {
-        let shared = Arc::downgrade(self);
-        let linked = move || shared.upgrade().map_or(Vec::new(), |own| own.linked_addresses());
-        let resolver = self.port.as_ref().map_or(&self.resolver, |port| &port.resolver);
-        resolver.linked.get_or_init(|| Box::new(linked));
-    }
-
-    fn linked_addresses(&self) -> Vec<String> {
-        let peers = self.peers.read().expect("no holder of this lock panics");
-        let linked = peers.iter().filter(|(_, entry)| *entry.peer.watch().borrow());
-        linked.flat_map(|(id, _)| self.roster.dial_addresses(*id)).collect()
-    }
-
     /// Returns this replica's Hello. Panics before the transport is started.
     pub(crate) fn hello(&self) -> Hello {
         Hello {

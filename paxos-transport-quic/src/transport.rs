@@ -155,7 +155,6 @@ impl QuicTransport {
         shared.port = options.control.as_ref().map(|control| Arc::clone(control.port()));
         shared.dials_on_request = options.dials_on_request;
         let shared = Arc::new(shared);
-        shared.show_links_to_resolver();
         let handler = shared.port.as_ref().map(|_| port_links::handler(&shared)).transpose()?;
 
         // The sockets die with this runtime, which may not be the host's, so end the event queue

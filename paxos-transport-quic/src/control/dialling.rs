@@ -11,7 +11,7 @@ use super::ControlEndpoint;
 
 impl ControlEndpoint {
     /// Like [`ControlEndpoint::resolve`], but shares its lookups with the dials of this endpoint.
-    /// Returns a name's last good answer if the name servers fail, or take over a second.
+    /// Returns a name's last good answer if its lookup fails, or takes over a second.
     #[doc(hidden)]
     pub async fn look_up(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         self.port().resolver.lookup(address).await
@@ -23,6 +23,12 @@ impl ControlEndpoint {
         if self.port().streams_use_ip() {
             self.port().resolver.first_lookup(address).await;
         }
+    }
+
+    /// Returns whether the last lookup of `address` has failed. A dial then uses an earlier answer.
+    #[doc(hidden)]
+    pub fn has_lookup_failed(&self, address: &str) -> bool {
+        self.port().resolver.has_failed(address)
     }
 
     /// Returns the name whose lookups have lately taken longest, and that time, if it is over a second.

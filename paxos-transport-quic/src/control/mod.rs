@@ -218,9 +218,7 @@ impl ControlEndpoint {
         credentials: ClusterCredentials,
         options: ControlOptions,
     ) -> Result<Self, QuicError> {
-        let mut port = options.port()?;
-        port.resolver = Resolver::for_client();
-        Ok(Self::open("[::]:0", credentials, port, options.limits)?.0)
+        Ok(Self::open("[::]:0", credentials, options.port()?, options.limits)?.0)
     }
 
     fn open(

@@ -44,7 +44,9 @@ pub(crate) async fn describe(
     introduction: Option<(String, Box<Description>)>,
 ) -> Probe {
     let (member, caller) = introduction.unzip();
-    let request = Request::Describe { member, caller };
+    let is_unresolved = member.is_some() && endpoint.has_lookup_failed(address);
+    let unresolved = is_unresolved.then(|| address.to_owned());
+    let request = Request::Describe { member, caller, unresolved };
     let limit = endpoint.limits().handshake_timeout * 2;
     match call_again(endpoint, address, &request, limit).await {
         Ok((Response::Description(description), link, dialled)) => {
@@ -63,7 +65,7 @@ pub(crate) async fn describe_over(
 ) -> Probe {
     wait_for_lookup(endpoint, address).await.map_err(|error| error.to_string())?;
     let link = endpoint.connect_over(address, paths).await.map_err(|error| error.to_string())?;
-    let request = Request::Describe { member: None, caller: None };
+    let request = Request::Describe { member: None, caller: None, unresolved: None };
     match ask(link, &request, endpoint.limits().handshake_timeout * 2).await {
         Ok((Response::Description(description), _)) => Ok(*description),
         other => Err(failure(other).to_string()),

@@ -68,7 +68,7 @@ impl RemoteAdmin {
         request: &Request,
     ) -> Result<RemoteAnswers, OperationError> {
         // The same secret may also admit to a cluster of another name, such as one for tests.
-        let describe = message::Request::Describe { member: None, caller: None };
+        let describe = message::Request::Describe { member: None, caller: None, unresolved: None };
         let limit = self.endpoint.limits().handshake_timeout * 2;
         let asking =
             exchange::call_with(&self.endpoint, address, &describe, limit, OperationError::Refused);

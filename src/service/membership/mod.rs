@@ -18,6 +18,7 @@ mod policy;
 pub(super) mod rejoin;
 pub(super) mod rotation;
 pub(super) mod secret_check;
+pub(super) mod strays;
 pub(super) mod transports;
 pub(super) mod voters;
 

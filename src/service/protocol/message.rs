@@ -29,6 +29,9 @@ pub(crate) enum Request {
         member: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         caller: Option<Box<Description>>,
+        /// The name that the member has dialled, if only an earlier lookup of it led here.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unresolved: Option<String>,
     },
     /// Asks for a [`Description`] once the node knows a later membership than this one, or after
     /// [`WATCH_TIMEOUT`].

@@ -45,6 +45,8 @@ pub(crate) struct Known {
     /// The addresses of members that contacted this node while it was empty, and are not among
     /// its peers.
     pub(crate) contacts: BTreeSet<String>,
+    /// The number of members' calls that wait for a lookup, and may yet become contacts.
+    pub(crate) pending_contacts: usize,
     /// The addresses at which members without a link have answered, other than their recorded ones.
     /// Gossip takes them.
     pub(crate) unlinked: BTreeSet<String>,

@@ -224,8 +224,9 @@ impl State {
     fn empty_standing(&self, only_joins: bool) -> Standing {
         let peers = self.discovery.known().resolved_peers.clone();
         let founders = peers.iter().map(|peer| canonical(peer)).collect();
+        let is_settled = self.discovery.known().pending_contacts == 0;
         // Founders of an earlier release do not know `only_joins`.
-        let has_waited = !only_joins && self.opened_at.elapsed() >= FOUNDING_DELAY;
+        let has_waited = !only_joins && is_settled && self.opened_at.elapsed() >= FOUNDING_DELAY;
         let contact = self.discovery.known().contacts.first().cloned();
         Standing::Empty { founders, has_waited, contact }
     }

@@ -8,7 +8,7 @@ use super::SECOND;
 use super::fixtures::{Cluster, Member, Texts, logging_world};
 use super::nodes::settings;
 use crate::Settings;
-use crate::sim::cluster::world::{Lookups, Machine};
+use crate::sim::cluster::world::{Lookups, Machine, World};
 
 const SLOW: Lookups = Lookups { delay: Duration::from_secs(5), fails: false };
 
@@ -274,6 +274,57 @@ fn address_of_a_deleted_name_is_free_for_another_cluster() {
     let other = cluster.run(Member::start(machine, settings));
     cluster.run(other.ready());
     assert_eq!(other.node.membership().unwrap().members().count(), 1);
+
+    cluster.world.run_for(10 * SECOND).unwrap();
+    for member in cluster.members[..2].iter().chain([&other]) {
+        assert_eq!(member.problem("other_cluster"), None);
+    }
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn wiped_member_that_lists_only_itself_founds_nothing_while_its_name_fails() {
+    let deny: fn(&World, &str) = |world, name| world.set_name(name, &[]);
+    let silence: fn(&World, &str) = |world, name| world.silence_name(name);
+    for (listed, fail, names) in [
+        ("c:7000", deny, &["c"][..]),
+        ("alias:7000", deny, &["a", "b", "c"]),
+        ("alias:7000", silence, &["c"]),
+    ] {
+        let cluster = found(Lookups::default());
+        let machine = &cluster.machines[2];
+        cluster.members[2].process.kill();
+        cluster.world.set_name("alias", &[machine.address()]);
+        names.iter().for_each(|name| fail(&cluster.world, name));
+        cluster.world.run_for(50 * SECOND).unwrap();
+
+        let mut settings = named_settings(machine);
+        settings.dir = Some("/wiped".into());
+        settings.peers = vec![listed.to_owned()];
+        settings.advertise = Some(listed.to_owned());
+        let wiped = cluster.run(Member::start(machine, settings));
+        cluster.world.run_for(50 * SECOND).unwrap();
+        let members = wiped.node.membership().map(|membership| membership.members().count());
+        assert_ne!(members, Some(1), "{listed} while {names:?} fail");
+    }
+}
+
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn members_meet_again_after_a_cut_while_their_names_are_denied() {
+    let cluster = found(Lookups::default());
+    let machines = &cluster.machines;
+    let pairs = || machines.iter().flat_map(|from| machines.iter().map(move |to| (from, to)));
+    machines.iter().for_each(|machine| cluster.world.set_name(machine.name(), &[]));
+    for (from, to) in pairs().filter(|(from, to)| from.name() != to.name()) {
+        cluster.world.block(from, to);
+    }
+    cluster.world.run_for(60 * SECOND).unwrap();
+    assert!(cluster.run(cluster.members[0].add(1)).is_err());
+
+    pairs().for_each(|(from, to)| cluster.world.unblock(from, to));
+    cluster.world.run_for(5 * SECOND).unwrap();
+    assert_eq!(cluster.use_all_nodes(), 0);
 }
 
 #[test]

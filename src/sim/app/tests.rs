@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
@@ -124,4 +124,57 @@ fn read_that_no_state_explains_is_not_linearizable() {
     let read = Read::new(move |_: &Index| calls.fetch_add(1, Ordering::Relaxed));
     let violation = violation(&simulation(Bug::None, read).linearizable_as_app());
     assert!(violation.contains("no state during"), "{violation}");
+}
+
+/// The end of each lease, by name.
+#[derive(Default, Deserialize, Serialize)]
+struct Leases(BTreeMap<u64, SystemTime>);
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+enum LeaseCommand {
+    Take { name: u64, millis: u64 },
+    End(u64),
+}
+
+impl App for Leases {
+    type Command = LeaseCommand;
+    type Reply = bool;
+
+    fn apply(&mut self, cx: &Context, command: LeaseCommand) -> bool {
+        match command {
+            LeaseCommand::Take { name, millis } => {
+                self.0.insert(name, cx.now() + Duration::from_millis(millis)).is_none()
+            }
+            LeaseCommand::End(name) => self.0.remove(&name).is_some(),
+        }
+    }
+
+    fn next_timer(&self) -> Option<(SystemTime, LeaseCommand)> {
+        let (end, name) = self.0.iter().map(|(name, end)| (*end, *name)).min()?;
+        Some((end, LeaseCommand::End(name)))
+    }
+}
+
+/// In about one seed of fifty, two leaders propose a timer in the same slot.
+#[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn correct_app_with_timers_passes_hundreds_of_seeds() {
+    static TIMERS_FIRED: AtomicU64 = AtomicU64::new(0);
+
+    let simulation = Simulation::for_app(Leases::default, |rng| {
+        if rng.chance(300) {
+            return Question::Query(Read::new(|leases: &Leases| leases.0.len()));
+        }
+        Question::Command(LeaseCommand::Take { name: rng.below(20), millis: rng.between(50, 500) })
+    });
+    let seeds = 0..testkit::few_or_all(20, 300);
+    let simulation = simulation.linearizable_as_app().seeds(seeds).check(|history| {
+        let is_timer = |call: &_| matches!(call, &Question::Command(LeaseCommand::End(_)));
+        let fired = history.operations().iter().filter(|operation| is_timer(&operation.call));
+        TIMERS_FIRED.fetch_add(fired.count() as u64, Ordering::Relaxed);
+        Ok(())
+    });
+
+    let seeds = simulation.run().unwrap().totals.seeds;
+    assert!(TIMERS_FIRED.load(Ordering::Relaxed) > 5 * seeds);
 }

@@ -50,7 +50,7 @@ fn next_state(state: u64, slot: Slot, value: &Value) -> u64 {
 impl Check {
     /// Records that a client submitted a command, which may now be proposed.
     pub fn submitted(&mut self, command: &Command) {
-        self.commands.of(command.client, command.request).payload = command.payload.clone();
+        self.commands.of(command.client, command.request).payloads = vec![command.payload.clone()];
     }
 
     /// Checks that a command proposed by a host was submitted by a client and is proposed in no
@@ -62,11 +62,12 @@ impl Check {
         is_submitted: impl FnOnce() -> bool,
     ) {
         let known = self.commands.of(command.client, command.request);
-        if known.proposed.contains(&slot) {
+        if !known.proposed.contains(&slot) {
+            known.proposed.push(slot);
+        } else if known.payloads.contains(&command.payload) {
             return;
         }
 
-        known.proposed.push(slot);
         let slots = known.proposed.clone();
         if slots.len() > 1 {
             return self.fail(Invariant::AppliedOnce, || {
@@ -74,7 +75,7 @@ impl Check {
             });
         }
 
-        known.payload = command.payload.clone();
+        known.payloads.push(command.payload.clone());
         self.require(is_submitted(), Invariant::Validity, || {
             format!("{slot} holds a command that no client submitted: {command:?}")
         });

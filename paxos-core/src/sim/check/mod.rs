@@ -127,7 +127,8 @@ fn index_of(id: ReplicaId) -> usize {
 /// The history of one command.
 #[derive(Debug, Default)]
 struct CommandHistory {
-    payload: Bytes,
+    /// A client's command has one. Each leader that proposes a timer in a slot makes its own.
+    payloads: Vec<Bytes>,
     proposed: Vec<Slot>,
     chosen: Option<Slot>,
     rejected: bool,
@@ -327,7 +328,7 @@ impl Check {
         for command in batch.commands() {
             let known = self.commands.get(command.client, command.request);
             let valid = known.is_some_and(|known| {
-                known.payload == command.payload && known.proposed.contains(&slot)
+                known.payloads.contains(&command.payload) && known.proposed.contains(&slot)
             });
             self.require(valid, Invariant::Validity, || {
                 format!("{slot} holds a command that was never proposed there: {command:?}")

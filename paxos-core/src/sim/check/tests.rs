@@ -287,6 +287,25 @@ fn command_in_wrong_slot_breaks_validity() {
     world.assert_broken(Invariant::Validity);
 }
 
+/// Two leaders propose a timer for the same slot, each with a payload of its own.
+#[test]
+fn second_payload_of_a_command_in_its_slot_is_valid_only_if_submitted() {
+    for is_submitted in [true, false] {
+        let mut world = World::new();
+        let first = Command { payload: Bytes::from_static(b"first"), ..command(5) };
+        world.check.witnessed(slot(1), &first, || true);
+        world.check.witnessed(slot(1), &command(5), || is_submitted);
+
+        world.promise(&[1, 2], ballot(1, 1));
+        world.accept(ballot(1, 1), slot(1), &value(5));
+        if is_submitted {
+            world.assert_no_violation();
+        } else {
+            world.assert_broken(Invariant::Validity);
+        }
+    }
+}
+
 #[test]
 fn vote_for_unproposed_value_breaks_validity() {
     let mut world = World::new();

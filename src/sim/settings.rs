@@ -1,11 +1,55 @@
 //! Draws the settings of the nodes of one seed.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
+use paxos_core::ids::ReplicaId;
 use paxos_core::session::Bounds;
 use paxos_core::sim::Rng;
 
 use crate::types::options::NodeOptions;
+
+/// The time that a node takes to apply a batch, beside what its state machine spends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Costs {
+    pub(super) per_batch: Duration,
+    pub(super) per_command: Duration,
+}
+
+impl Costs {
+    pub(super) fn of_batch(self, commands: usize) -> Duration {
+        self.per_batch + self.per_command * commands as u32
+    }
+
+    /// Draws costs up to these. Either may be zero, or far smaller.
+    pub(super) fn draw_up_to(self, rng: &mut Rng) -> Self {
+        let mut draw = |most| rng.duration(Duration::ZERO, most) * *rng.pick(&[0, 1, 10, 10]) / 10;
+        Self { per_batch: draw(self.per_batch), per_command: draw(self.per_command) }
+    }
+}
+
+/// How the nodes of one seed run, beside their options.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deployment {
+    /// Whether each node is the main group of a host, as under `open`.
+    pub(super) is_main: bool,
+    pub(super) queue_delay_max: Option<Duration>,
+    /// A node that is not listed has none.
+    pub(super) costs: BTreeMap<ReplicaId, Costs>,
+}
+
+impl Deployment {
+    pub(super) fn draw(rng: &mut Rng, replicas: u16, election_timeout: Duration) -> Self {
+        let most = Costs { per_batch: election_timeout / 4, per_command: election_timeout / 16 };
+        let costly = if rng.chance(250) { replicas } else { 0 };
+        let limit = rng.duration(election_timeout / 10, election_timeout * 2);
+        Self {
+            is_main: rng.chance(500),
+            queue_delay_max: rng.chance(150).then_some(limit),
+            costs: (1..=costly).map(|id| (ReplicaId::new(id), most.draw_up_to(rng))).collect(),
+        }
+    }
+}
 
 /// Draws node options, some with tiny limits.
 pub(super) fn draw_options(rng: &mut Rng) -> NodeOptions {

@@ -10,6 +10,7 @@ use paxos_core::ids::{LogClock, ReplicaId, Slot};
 use crate::low_level::node::machine_checks::implements_restore;
 use crate::runtime::snapshot::mark::Mark;
 use crate::sim::ledger::Ledger;
+use crate::sim::settings::Costs;
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::poll_to_end;
 use crate::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
@@ -19,6 +20,7 @@ pub(super) struct Watched<M: StateMachine> {
     pub(super) id: ReplicaId,
     pub(super) machine: M,
     pub(super) ledger: Arc<Ledger<M>>,
+    pub(super) costs: Costs,
     /// Present if the state is on disk.
     disks: Option<StateDisks>,
     /// The slot of the recovered state, or of the latest sync.
@@ -32,7 +34,7 @@ impl<M: StateMachine> Watched<M> {
         ledger: Arc<Ledger<M>>,
         disks: Option<StateDisks>,
     ) -> Self {
-        Self { id, machine, ledger, disks, synced: Slot::ZERO }
+        Self { id, machine, ledger, costs: Costs::default(), disks, synced: Slot::ZERO }
     }
 
     /// Loads the state that an earlier incarnation synced, beside a log that ends at `stored`.
@@ -69,6 +71,7 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     async fn apply(&mut self, batch: Batch<M::Command>) -> Vec<M::Reply> {
         self.require_complete();
         let slot = batch.slot;
+        paxos_env::cost::spend(self.costs.of_batch(batch.commands.len()));
         let replies = self.machine.apply(batch).await;
         // The ledger serializes the state, which must cost the node no time.
         paxos_env::cost::collect(|| self.ledger.applied(self.id, slot, &replies, &self.machine));

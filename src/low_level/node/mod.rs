@@ -14,6 +14,7 @@ mod incomplete;
 pub(crate) mod machine_checks;
 mod raise;
 mod retry;
+pub(crate) mod setup;
 
 use core::fmt;
 use std::sync::Arc;

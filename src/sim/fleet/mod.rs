@@ -33,7 +33,7 @@ use crate::sim::host::{Common, SimHost};
 use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
 use crate::sim::session_client::SessionClient;
-use crate::sim::settings::{draw_bounds, draw_options};
+use crate::sim::settings::{Deployment, draw_bounds, draw_options};
 use crate::sim::simulation::Setting;
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::Flag;
@@ -114,6 +114,14 @@ impl<M: StateMachine> SimClient<M> {
         let busy = self.session_client.as_ref().is_some_and(SessionClient::is_busy);
         self.left > 0 || self.pending.is_some() || busy
     }
+}
+
+fn draw_deployment(options: &Options, is_usual: bool) -> Deployment {
+    if is_usual {
+        return Deployment::default();
+    }
+    let mut rng = Rng::new(options.seed ^ 0xde91_0eed);
+    Deployment::draw(&mut rng, options.replicas, options.election_timeout())
 }
 
 /// Starts the nodes of one seed and runs their clients.
@@ -202,6 +210,7 @@ where
             common: Common {
                 codec: Arc::clone(&setting.codec),
                 options: node_options,
+                deployment: draw_deployment(options, usual),
                 sessions,
                 ledger: Arc::new(ledger.with_unordered(setting.unordered)),
                 full,
@@ -233,8 +242,15 @@ where
         let id = init.recovered.format.replica;
         let (host, client, shared) =
             SimHost::start_on(init, on, (self.setting.make)(), &self.common);
+        host.clock.slow_work_while(Arc::clone(&self.is_work_slow));
         self.places[usize::from(id.number()) - 1] = Some(Place { client, shared });
         host
+    }
+
+    /// Returns whether the nodes run as the main group of their hosts.
+    #[cfg(feature = "wal")]
+    pub(super) fn is_main(&self) -> bool {
+        self.common.deployment.is_main
     }
 
     /// Returns the chance per thousand that a lane rejects a frame as full.

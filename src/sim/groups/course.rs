@@ -214,14 +214,16 @@ where
         self.groups[&id].has_quorum(runs)
     }
 
-    /// Returns the groups that must become idle (Z2). A replica with leases never does. Nor does one
-    /// that is still fetching slots which only stopped replicas hold, until a quorum supplies them.
+    /// Returns the groups that must become idle (Z2). A replica with leases never does, nor one that runs
+    /// as under `open`. Nor does one that is still fetching slots which only stopped replicas hold,
+    /// until a quorum supplies them.
     fn idle(&self) -> impl Iterator<Item = GroupId> {
         let up: Vec<_> = self.processes.keys().copied().collect();
         self.groups.iter().filter_map(move |(id, group)| {
             let newest = self.nodes(*id).map(|(_, node)| node.glance().committed).max();
             let is_stranded = newest < Some(group.committed) && !self.can_serve(*id, &up);
-            (group.membership.lease().is_none() && !is_stranded).then_some(*id)
+            let stays_awake = *id == MAIN && group.fleet.is_main();
+            (group.membership.lease().is_none() && !stays_awake && !is_stranded).then_some(*id)
         })
     }
 

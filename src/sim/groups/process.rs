@@ -26,6 +26,7 @@ use super::MAIN;
 use super::disk::{Done, Job, SharedDisk};
 use super::group::{Groups, Stored};
 use crate::low_level::host::HostOptions;
+use crate::low_level::node::setup::Place;
 use crate::runtime::switch::Switch;
 use crate::runtime::wire::switch_frame::group_of;
 use crate::sim::clock::SimClock;
@@ -153,11 +154,16 @@ where
         group.monitor.iter_mut().for_each(|monitor| monitor.started(&recovered));
 
         let (port, link) = self.switch.connect(&recovered.format);
+        let place = if id == MAIN && group.fleet.is_main() {
+            Place::Main(link)
+        } else {
+            Place::Group { link, balances_leaders: self.balances_leaders }
+        };
         let endpoint = Endpoint {
             clock: self.clock.clone(),
             wire: self.wire.clone(),
             transport: Box::new(port),
-            link: Some((link, self.balances_leaders)),
+            place,
         };
 
         let config = self.config.clone();

@@ -60,6 +60,7 @@ fn r7_clock_is_read_after_read_request_arrives() {
     };
     let common = Common {
         disks: None,
+        deployment: Deployment::default(),
         codec: Arc::new(Postcard),
         options: NodeOptions { trace: Some(readings.clone()), ..NodeOptions::default() },
         sessions: Bounds::default(),

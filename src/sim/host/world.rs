@@ -19,7 +19,7 @@ use crate::{
 
 use super::*;
 
-/// Has snapshots but no state digest.
+/// Has snapshots but no state digest. A command takes its amount in microseconds, if time is simulated.
 #[derive(Default)]
 pub(super) struct Sum(u64);
 
@@ -32,6 +32,9 @@ impl StateMachine for Sum {
 
     async fn apply(&mut self, batch: Batch<u64>) -> Vec<u64> {
         let add = |amount| {
+            if paxos_env::cost::is_time_simulated() {
+                crate::sim::spend(Duration::from_micros(amount));
+            }
             self.0 += amount;
             self.0
         };
@@ -61,6 +64,7 @@ pub(super) struct Running {
 
 pub(super) struct World {
     pub(super) rng: Rng,
+    deployment: Deployment,
     pub(super) now: Time,
     pub(super) disks: [SimDisk; 3],
     pub(super) nodes: Vec<Option<Running>>,
@@ -87,6 +91,10 @@ pub(super) fn id(node: usize) -> ReplicaId {
 impl World {
     /// Returns a cluster whose state is 100 on all three replicas.
     pub(super) fn new(seed: u64) -> Self {
+        Self::deployed(seed, Deployment::default())
+    }
+
+    pub(super) fn deployed(seed: u64, deployment: Deployment) -> Self {
         let disk = |node| {
             SimDisk::new(Format {
                 cluster: ClusterId::new(1),
@@ -98,6 +106,7 @@ impl World {
 
         let mut world = Self {
             rng: Rng::new(seed),
+            deployment,
             now: Time::ZERO,
             disks: [0, 1, 2].map(disk),
             nodes: vec![None, None, None],
@@ -139,6 +148,7 @@ impl World {
 
         let common = Common {
             disks: None,
+            deployment: self.deployment.clone(),
             codec: Arc::new(Postcard),
             options: NodeOptions::default(),
             sessions: Bounds::default(),
@@ -168,7 +178,7 @@ impl World {
         self.schedule(self.now, node, HostInput::Asked);
     }
 
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         let ((at, _), (node, stimulus)) = self.agenda.pop_first().unwrap();
         self.now = self.now.max(at);
         if self.unreachable == Some(node) && matches!(stimulus, HostInput::Frame { .. }) {
@@ -248,12 +258,17 @@ impl World {
             if let Some(result) = (&mut request).now_or_never() {
                 return result;
             }
-            if self.nodes[node].as_ref().is_some_and(|up| up.host.driver_flag.is_raised()) {
-                self.schedule(self.now, node, HostInput::Asked);
-            }
+            self.notice_requests(node);
             self.step();
         }
         panic!("a request to {} is never answered", id(node));
+    }
+
+    /// Gives `node` a turn if a client has woken it.
+    pub(super) fn notice_requests(&mut self, node: usize) {
+        if self.nodes[node].as_ref().is_some_and(|up| up.host.driver_flag.is_raised()) {
+            self.schedule(self.now, node, HostInput::Asked);
+        }
     }
 
     pub(super) fn client(&self, node: usize) -> Client<Watched<Sum>> {

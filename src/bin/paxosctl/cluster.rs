@@ -15,7 +15,7 @@ use crate::args::ManyNodes;
 use crate::ask::{self, RequestError};
 use crate::links::link_notes;
 use crate::outcome::{Failure, print_line};
-use crate::status::{disconnected_alarm, format_duration, node_notes, version_notes};
+use crate::status::{disconnected_alarm, format_duration, grouped_notes, node_notes};
 use crate::{health, nodes};
 
 /// Only these releases answer without a report.
@@ -98,9 +98,9 @@ fn print_health(member: &SurveyedMember) {
 
 fn verdict(report: &ClusterReport) -> String {
     let state = match report.state {
-        ClusterState::Healthy => "healthy",
-        ClusterState::Unavailable => "unavailable",
-        ClusterState::Degraded | ClusterState::Waiting | _ => "degraded",
+        ClusterState::Healthy => "healthy:",
+        ClusterState::Unavailable => "unavailable:",
+        ClusterState::Degraded | ClusterState::Waiting | _ => "degraded: the cluster serves;",
     };
     let tolerance = match report.tolerates {
         None => String::new(),
@@ -110,7 +110,7 @@ fn verdict(report: &ClusterReport) -> String {
     };
     let is_estimate = report.is_uncertain && report.tolerates.is_some();
     let doubt = if is_estimate { ", as far as this node can tell" } else { "" };
-    format!("{state}: {}{tolerance}{doubt}", report.summary)
+    format!("{state} {}{tolerance}{doubt}", report.summary)
 }
 
 fn absence(member: &SurveyedMember) -> Option<String> {
@@ -130,6 +130,7 @@ pub(crate) fn print_status(report: &ClusterReport) {
         "role",
         "address",
         "version",
+        "build",
         "level",
         "behind",
         "round trip",
@@ -148,7 +149,7 @@ pub(crate) fn print_status(report: &ClusterReport) {
     report.events.iter().map(event_line).for_each(print_line);
 }
 
-fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 11] {
+fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 12] {
     let report = member.report.as_deref();
     let role = match report {
         _ if member.silence.is_some() => "no answer".to_owned(),
@@ -168,6 +169,7 @@ fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 11]
         Some(role),
         Some(member.address.clone()),
         version(member).map(str::to_owned),
+        report.and_then(|report| report.status.build.clone()),
         member.known.map(|known| known.machine.to_string()),
         member.behind.map(|slots| slots.to_string()),
         member.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100)),
@@ -210,7 +212,13 @@ fn notes(report: &ClusterReport) -> Vec<String> {
     let name = report.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
     notes
         .extend(report.cluster.map(|cluster| format!("cluster {cluster}{name}, at level {level}")));
-    notes.extend(version_notes(versions));
+    notes.extend(grouped_notes("version", versions));
+    let transports =
+        answered().filter_map(|node| Some((node.status.replica, node.transport.as_deref()?)));
+    let transports = grouped_notes("transport", transports);
+    if transports.len() > 1 {
+        notes.extend(transports);
+    }
     notes.extend(link_notes(statuses.iter().copied()));
     notes.extend(report.leader.map(|leader| format!("{leader} leads")));
     let drained = answered().filter(|node| node.is_drained).map(|node| node.status.replica);

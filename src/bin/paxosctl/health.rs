@@ -1,16 +1,14 @@
 //! `health`: shows each node's verdict, with the causes and remedies.
 
 use std::path::Path;
-use std::time::Duration;
 
 use paxos::operations::admin::{Answer, HealthReport, Request};
-use paxos::types::cluster::ReplicaId;
 use serde_json::{Value, json};
 
 use crate::args::{ManyNodes, in_group};
 use crate::ask::{self, RequestError};
 use crate::outcome::{Failure, print_line};
-use crate::{cluster, nodes};
+use crate::{can_stop, cluster, nodes};
 
 type Outcome = Result<HealthReport, RequestError>;
 
@@ -28,22 +26,18 @@ pub(crate) fn run(target: &ManyNodes, can_stop: bool, is_cluster: bool) -> Resul
         return Err(Failure::Usage(format!("--can-stop takes one node, not {}", sockets.len())));
     }
 
-    let answers = ask::all(&sockets, &in_group(target.group, Request::Health), target.timeout);
-    let mut nodes = Vec::new();
-    for (socket, answer) in sockets.iter().zip(answers) {
-        let outcome = answer.and_then(|answer| {
-            let Answer::Health(mut report) = answer else { return Err(ask::unexpected(socket)) };
-            if can_stop
-                && report.can_stop
-                && let Some(reason) = overlooked_link(socket, target.timeout)
-            {
-                report.can_stop = false;
-                report.needed_because = Some(reason);
-            }
-            Ok(report)
-        });
-        nodes.push((socket, outcome));
-    }
+    let request = in_group(target.group, Request::Health);
+    let outcomes: Vec<_> = match &sockets[..] {
+        [socket] if can_stop => {
+            let ask = || health_in(ask::one(socket, request.clone(), target.timeout), socket);
+            vec![can_stop::confirm(socket, target.timeout, ask)]
+        }
+        _ => {
+            let answers = ask::all(&sockets, &request, target.timeout).into_iter().zip(&sockets);
+            answers.map(|(answer, socket)| health_in(answer, socket)).collect()
+        }
+    };
+    let mut nodes: Vec<_> = sockets.iter().zip(outcomes).collect();
     let has_report = nodes.iter().any(|(_, outcome)| outcome.is_ok());
     nodes
         .retain(|(_, outcome)| !(has_report && matches!(outcome, Err(RequestError::NoReplica(_)))));
@@ -72,27 +66,9 @@ pub(crate) fn run(target: &ManyNodes, can_stop: bool, is_cluster: bool) -> Resul
     failure.map_or(Ok(()), |text| Err(Failure::Failed(text)))
 }
 
-/// Release 0.1.5 judges by its own links, but its survey shows those between the other members.
-fn overlooked_link(socket: &Path, timeout: Duration) -> Option<String> {
-    let Ok(Answer::Status(own)) = ask::one(socket, Request::Status, timeout) else { return None };
-    if own.release != "0.1.5" {
-        return None;
-    }
-
-    let survey = cluster::survey(socket, timeout).ok()?;
-    let others = survey.members.into_iter().filter(|member| member.id != own.replica);
-    let links = others.filter_map(|member| Some((member.id, member.report?.status.connected)));
-    let (one, other) = unlinked_pair(&links.collect::<Vec<_>>())?;
-    Some(format!(
-        "{one} has no link to {other}, and release 0.1.5 cannot tell whether a quorum remains"
-    ))
-}
-
-fn unlinked_pair(members: &[(ReplicaId, Vec<ReplicaId>)]) -> Option<(ReplicaId, ReplicaId)> {
-    members.iter().find_map(|(one, connected)| {
-        let (other, _) = members.iter().find(|(id, _)| id != one && !connected.contains(id))?;
-        Some((*one, *other))
-    })
+fn health_in(answer: Result<Answer, RequestError>, socket: &Path) -> Outcome {
+    let Answer::Health(report) = answer? else { return Err(ask::unexpected(socket)) };
+    Ok(report)
 }
 
 fn as_json(socket: &Path, outcome: &Outcome) -> Value {
@@ -133,18 +109,5 @@ pub(crate) fn print_report(place: &str, report: &HealthReport) {
             print_line(format_args!("  can be stopped now: yes, if {assumed}"));
         }
         (None, None) => print_line("  can be stopped now: yes"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_missing_link_between_members_that_answer_is_a_reason() {
-        let [asked, one, other] = [1, 2, 3].map(ReplicaId::new);
-        assert_eq!(unlinked_pair(&[(one, vec![asked]), (other, vec![asked])]), Some((one, other)));
-        assert_eq!(unlinked_pair(&[(one, vec![other]), (other, vec![one])]), None);
-        assert_eq!(unlinked_pair(&[(one, vec![asked])]), None);
     }
 }

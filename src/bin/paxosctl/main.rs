@@ -12,6 +12,7 @@ mod ask;
 mod backup;
 #[cfg(feature = "service")]
 mod backups;
+mod can_stop;
 mod change;
 mod cli;
 mod cluster;

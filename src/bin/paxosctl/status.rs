@@ -235,7 +235,11 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
         notes.push(format!("! these nodes belong to different clusters: {}", all.join("; ")));
     } else {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
-        notes.extend(version_notes(reports().map(|report| (report.replica, &*report.release))));
+        let versions = reports().map(|report| (report.replica, &*report.release));
+        notes.extend(grouped_notes("version", versions));
+        let builds =
+            reports().filter_map(|report| Some((report.replica, report.build.as_deref()?)));
+        notes.extend(grouped_notes("build", builds));
         notes.extend(link_notes(reports().map(|report| &**report)));
         notes.extend(cluster_notes(answered));
     }
@@ -249,17 +253,16 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
     notes
 }
 
-/// Returns one line for each version of the library that the nodes run.
-pub(crate) fn version_notes<'a>(nodes: impl Iterator<Item = (ReplicaId, &'a str)>) -> Vec<String> {
-    let mut by_version = BTreeMap::<_, Vec<_>>::new();
-    for (id, version) in nodes {
-        by_version.entry(version).or_default().push(id.to_string());
+/// Returns one line for each value, such as a version, with the nodes that have it.
+pub(crate) fn grouped_notes<'a>(
+    name: &str,
+    nodes: impl Iterator<Item = (ReplicaId, &'a str)>,
+) -> Vec<String> {
+    let mut by_value = BTreeMap::<_, Vec<_>>::new();
+    for (id, value) in nodes {
+        by_value.entry(value).or_default().push(id.to_string());
     }
-
-    by_version
-        .iter()
-        .map(|(version, ids)| format!("version {version}: {}", ids.join(", ")))
-        .collect()
+    by_value.iter().map(|(value, ids)| format!("{name} {value}: {}", ids.join(", "))).collect()
 }
 
 fn cluster_notes(answered: &[NodeAnswer]) -> Vec<String> {
@@ -405,7 +408,10 @@ mod tests {
     fn shows_which_nodes_run_each_version() {
         let nodes = [(1, "0.1.5"), (2, "0.1.0"), (3, "0.1.5")];
         assert_eq!(
-            version_notes(nodes.map(|(id, version)| (ReplicaId::new(id), version)).into_iter()),
+            grouped_notes(
+                "version",
+                nodes.map(|(id, version)| (ReplicaId::new(id), version)).into_iter()
+            ),
             ["version 0.1.0: replica 2", "version 0.1.5: replica 1, replica 3"]
         );
     }

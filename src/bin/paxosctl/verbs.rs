@@ -38,7 +38,7 @@ pub(crate) enum Verb {
     /// On a host, it covers all groups unless --group is given.
     #[command(verbatim_doc_comment)]
     Health {
-        /// Exit with 0 only if every quorum remains without this one node, ready or not
+        /// Exit with 0 only if the others vote and answer without this one node, ready or not
         #[arg(long, conflicts_with = "group")]
         can_stop: bool,
         /// Have the node ask all members [default without NODE]

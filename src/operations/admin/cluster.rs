@@ -27,7 +27,7 @@ pub struct ClusterReport {
     #[serde(with = "plain")]
     pub leader: Option<ReplicaId>,
     /// How many more members may fail, whichever they are, while in every group some voter keeps links
-    /// to a quorum. `None` if a quorum is lost already.
+    /// to a quorum, and some voter stays ready. `None` if a quorum is lost already.
     pub tolerates: Option<usize>,
     /// The members, in the order of their ids.
     pub members: Vec<SurveyedMember>,
@@ -69,7 +69,7 @@ pub struct ClusterEvent {
 pub enum ClusterState {
     /// All members are ready. They may have warnings.
     Healthy,
-    /// Some group has no leader or no quorum.
+    /// Some group has no leader, no quorum, or no replica that answers.
     Unavailable,
     /// The reporting node is not a member yet.
     Waiting,
@@ -81,6 +81,7 @@ pub enum ClusterState {
 /// One member of a surveyed cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each a field in JSON")]
 pub struct SurveyedMember {
     /// Its id.
     #[serde(with = "plain")]
@@ -89,6 +90,9 @@ pub struct SurveyedMember {
     pub address: String,
     /// Whether it votes in group 0.
     pub is_voter: bool,
+    /// Whether its vote counts there now. A member that is not ready may still vote.
+    #[serde(default)]
+    pub is_voting: bool,
     /// Whether it is the reporting node, or exchanges heartbeats with that.
     pub is_connected: bool,
     /// Whether it answered, but runs a release that has no [`NodeReport`].
@@ -164,6 +168,9 @@ pub struct NodeReport {
     /// Whether it was drained, and so avoids leading. Release 0.1.5 does not report it.
     #[serde(default)]
     pub is_drained: bool,
+    /// The transport that it is configured with, such as `quic`, `tcp`, `carrier` or `adapter`.
+    #[serde(default)]
+    pub transport: Option<String>,
 }
 
 /// A group that needs attention.
@@ -200,9 +207,9 @@ pub struct BackupAge {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Activity {
-    /// The commands that leaders proposed.
+    /// The commands that leaders proposed. A server may pack many requests into one.
     pub proposed: u64,
-    /// The commands that were applied, at the member that applied the most.
+    /// The same as `proposed`, so that a replica that catches up adds nothing.
     pub applied: u64,
     /// The reads.
     pub reads: u64,

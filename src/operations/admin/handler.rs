@@ -82,6 +82,8 @@ pub(crate) trait Forward: Send + Sync {
     ) -> BoxFuture<'_, Result<DecommissionReport, String>>;
     /// Returns what each of the node's links runs on.
     fn links(&self) -> Vec<TransportReport>;
+    /// See [`StatusReport::build`].
+    fn build(&self) -> Option<String>;
     /// Returns the other groups, if the node is group 0 of a host.
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>>;
 }
@@ -301,6 +303,7 @@ impl Handler {
         let slow_write = self.shared.published(|published| published.progress.slowness.write);
         StatusReport {
             slow_write,
+            build: self.forward.as_ref().and_then(|forward| forward.build()),
             links: self.forward.as_ref().map(|forward| forward.links()).unwrap_or_default(),
             forwards: self.forward.is_some(),
             ..StatusReport::of(self.identity, &status, &membership, at, self.now())

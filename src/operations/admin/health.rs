@@ -11,6 +11,7 @@ use crate::operations::admin::plain;
 /// A node's verdict on itself, with all causes and remedies.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each a field in JSON")]
 pub struct HealthReport {
     /// The node's id, once it is a member.
     #[serde(with = "plain")]
@@ -22,10 +23,14 @@ pub struct HealthReport {
     /// Its problems. Those that make it unready come first.
     pub problems: Vec<Problem>,
     /// Whether every group that it votes in has another voter with links to a quorum of others that
-    /// have caught up. A crash within the last election timeout may not be known yet.
+    /// have stored the log, and one that is ready if this node is. A crash within the last
+    /// election timeout may not be known yet.
     pub can_stop: bool,
     /// The reason why it should not be stopped now.
     pub needed_because: Option<String>,
+    /// Whether the only reason is that the other voters, although they vote, are not ready.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_last_ready: bool,
     /// With `can_stop`, what the node had to assume because it cannot know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_assumes: Option<String>,
@@ -44,6 +49,7 @@ impl HealthReport {
             problems: Vec::new(),
             can_stop: true,
             needed_because: None,
+            is_last_ready: false,
             stop_assumes: None,
             waiting: None,
         }
@@ -89,10 +95,16 @@ impl HealthReport {
 
     pub(crate) fn add_need(&mut self, need: Need, groups: &str) {
         match need {
-            Need::Spare => {}
             Need::SpareIfLinked => {
-                let assumption = "the other voters reach each other, which this node cannot see";
+                let assumption = "the other voters reach each other and one of them is ready, \
+                                  which this node cannot see";
                 self.stop_assumes = self.can_stop.then(|| assumption.to_owned());
+            }
+            Need::ForAnswers if self.can_stop => {
+                self.forbid_stop(format!(
+                    "{groups} would have a quorum, but no voter that is ready to answer"
+                ));
+                self.is_last_ready = true;
             }
             Need::Unknown => self.forbid_stop(format!(
                 "{groups} would have no quorum among the voters that this node reaches, and it \
@@ -105,10 +117,14 @@ impl HealthReport {
             Need::ForQuorum => {
                 self.forbid_stop(format!("{groups} would have no quorum of live voters"));
             }
+            Need::Spare | Need::ForAnswers => {}
         }
     }
 
     fn forbid_stop(&mut self, reason: String) {
+        if core::mem::take(&mut self.is_last_ready) {
+            self.needed_because = None;
+        }
         self.can_stop = false;
         self.stop_assumes = None;
         self.needed_because.get_or_insert(reason);

@@ -1,6 +1,7 @@
 //! Decides whether a group serves without one of its voters, without I/O.
 //!
-//! A group serves if some live voter has links to a quorum of live voters (rules E2 and E3).
+//! A group serves if some live voter has links to a quorum of live voters (rules E2 and E3), and some
+//! live voter answers. A replica votes as soon as it has stored a slot, long before it may have applied it.
 
 use std::sync::Arc;
 
@@ -17,6 +18,8 @@ pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     /// The hosts without a link to this one that have just reported, through another, that they keep up.
     pub(crate) relayed: Vec<ReplicaId>,
+    /// The hosts that have reported that they are not ready. Empty if this one is not ready either.
+    pub(crate) unready: Vec<ReplicaId>,
 }
 
 /// Whether a group needs a voter, from the least reason to keep it running to the most.
@@ -25,6 +28,8 @@ pub(crate) enum Need {
     Spare,
     /// The other live voters are a quorum, but do not list the links between them.
     SpareIfLinked,
+    /// The other live voters have a quorum, but none of them is ready.
+    ForAnswers,
     /// It depends on voters that this one does not reach.
     Unknown,
     /// The other live voters are enough, but none has links to a quorum of them.
@@ -44,7 +49,7 @@ impl Need {
             return Self::Spare;
         }
 
-        let Network { links, relayed } = network;
+        let Network { links, relayed, unready } = network;
         let host = |id| host_in(membership, id);
         let live_or = |counts: &dyn Fn(ReplicaId) -> bool| {
             membership.voters_where(|id| id != own && (is_live(id) || counts(host(id))))
@@ -53,7 +58,8 @@ impl Need {
 
         let confirmed = live_or(&|other| is_cut_off(other) && relayed.contains(&other));
         if Mesh::known(membership, links).serves(confirmed) {
-            return Self::Spare;
+            let answering = membership.voters_where(|id| !unready.contains(&host(id)));
+            return if confirmed.meets(answering) { Self::Spare } else { Self::ForAnswers };
         }
 
         let possible = Mesh::possible(membership, links);

@@ -41,6 +41,10 @@ pub struct StatusReport {
     pub life: Incarnation,
     /// The library version that the node runs.
     pub release: String,
+    /// Identifies the program's executable: copies of one file have the same build. Absent if the
+    /// file is unreadable, under the low-level API, and in release 0.1.8 or earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
     /// The time since the node started.
     #[serde(rename = "uptime_ms", with = "plain")]
     pub uptime: Duration,
@@ -476,6 +480,7 @@ impl StatusReport {
             replica: identity.replica,
             life: status.incarnation,
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            build: None,
             uptime: uptime.since(Time::ZERO),
             age: uptime.since(at),
             role: status.role,

@@ -26,6 +26,8 @@ use crate::service::groups::removal::name_groups;
 use crate::service::groups::survey::{Condition, Finding, Survey, diagnose};
 
 pub(crate) const GROUPS_UNAVAILABLE: &str = "groups_unavailable";
+/// With these problems, a replica that has the log votes, although it does not answer.
+pub(crate) const SLOW_TO_APPLY: [&str; 2] = ["behind", "apply_stuck"];
 
 /// The pause between two scans. It grows with the groups, so that an idle host stays nearly idle.
 const SCAN_PAUSE: Duration = Duration::from_millis(200);
@@ -48,6 +50,8 @@ pub(super) struct Monitor {
     verdict: watch::Sender<Verdict>,
     /// See [`Network::relayed`].
     relayed: watch::Sender<Vec<ReplicaId>>,
+    /// See [`Network::unready`].
+    unready: watch::Sender<Vec<ReplicaId>>,
 }
 
 /// Names the groups in the cause of a problem. Returns `None` if there are none.
@@ -122,11 +126,13 @@ impl Groups {
 
     pub(crate) fn network(&self) -> Network {
         let links = self.host.resources().switch.links();
-        Network { links, relayed: self.monitor.relayed.borrow().clone() }
+        let relayed = self.monitor.relayed.borrow().clone();
+        Network { links, relayed, unready: self.monitor.unready.borrow().clone() }
     }
 
-    pub(crate) fn set_relayed(&self, hosts: Vec<ReplicaId>) {
-        self.monitor.relayed.send_replace(hosts);
+    pub(crate) fn set_peers(&self, relayed: Vec<ReplicaId>, unready: Vec<ReplicaId>) {
+        self.monitor.relayed.send_replace(relayed);
+        self.monitor.unready.send_replace(unready);
     }
 
     /// Waits until this host's replicas vote and have caught up. The catalog must be current.

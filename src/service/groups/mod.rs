@@ -39,7 +39,7 @@ pub(super) use self::catalog::{Catalog, Command, Roster, RosterChange};
 pub(super) use self::catalog_log::DedicatedLog;
 pub(super) use self::embedded::{EmbeddedCatalog, MainLog};
 pub use self::error::GroupError;
-pub(super) use self::health::GROUPS_UNAVAILABLE;
+pub(super) use self::health::{GROUPS_UNAVAILABLE, SLOW_TO_APPLY};
 pub use self::kinds::Kinds;
 pub(super) use self::kinds::{AnyNode, Kind, MAIN_KIND};
 pub(super) use self::replicas::{GroupZero, Groups};

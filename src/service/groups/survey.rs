@@ -8,6 +8,7 @@ use crate::operations::admin::bottlenecks::HOST_WIDE;
 use crate::operations::admin::{Diagnosis, LeaderContact, Need, Network, has_quorum};
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::damage::STATE_REPAIR;
+use crate::service::groups::health::SLOW_TO_APPLY;
 use crate::service::groups::rebuild::damage_problem;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{GroupError, Groups};
@@ -135,18 +136,19 @@ impl Survey {
         // A replica that has just started has yet to hear from its peers.
         let informed =
             local.filter(|local| local.is_caught_up || local.leader == LeaderContact::Lost);
+        // A replica with damaged parts still votes and applies.
+        let faults = local.iter().flat_map(|local| &local.problems);
+        let faults = faults.filter(|problem| problem.is_unready() && problem.name != STATE_REPAIR);
         let is_live = |id| {
             if id == hosts.own {
-                // A replica with damaged parts still votes and applies.
-                let is_fault =
-                    |problem: &Problem| problem.is_unready() && problem.name != STATE_REPAIR;
-                local.is_none_or(|local| !local.problems.iter().any(is_fault))
+                faults.clone().all(|fault| SLOW_TO_APPLY.contains(&fault.name.as_str()))
             } else {
                 hosts.is_up(id) && informed.is_none_or(|local| !local.missing.contains(&id))
             }
         };
 
-        if membership.voters_where(is_live) != membership.all_voters() {
+        let is_faulty = membership.voter_index(hosts.own).is_some() && faults.clone().count() > 0;
+        if is_faulty || membership.voters_where(is_live) != membership.all_voters() {
             self.under_replicated.push(group);
         }
         // Only a leader reports a change to the catalog, so the last one may be missing there.

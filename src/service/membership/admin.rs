@@ -15,6 +15,7 @@ use crate::runtime::status::Changed;
 use crate::service::control::links::PeerLinks;
 use crate::service::membership::{decommission, forward};
 use crate::service::state::State;
+use crate::types::codec::program::program;
 
 /// Lets the admin endpoint of a follower accept changes and transfers.
 pub(crate) struct AdminForward(pub(crate) Arc<State>);
@@ -45,6 +46,10 @@ impl Forward for AdminForward {
         let transports = self.0.links.get().map(PeerLinks::transports).unwrap_or_default();
         let report = |(peer, transport)| TransportReport { peer, transport };
         transports.into_iter().map(report).collect()
+    }
+
+    fn build(&self) -> Option<String> {
+        program::<()>().map(|build| format!("{:08x}", build >> 32))
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {

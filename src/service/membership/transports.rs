@@ -20,6 +20,7 @@ use paxos_transport_quic::{Carrier, LinkPath};
 use tokio::time::sleep;
 
 use crate::base::problem::Problem;
+use crate::operations::admin::NodeReport;
 use crate::service::blocking::blocking;
 use crate::service::control::exchange;
 use crate::service::control::links::PeerLinks;
@@ -31,10 +32,29 @@ use crate::service::reporter::Reporter;
 use crate::service::state::{Phase, State};
 
 const MISMATCH: &str = "transport_mismatch";
-const REMEDY: &str = "keep the old transport open, and restart the other nodes with this node's, \
-    each once all are ready. If a member that has it stays on the old one or has no link, check the \
-    new transport and the firewall, or switch back, as docs/transports.md describes";
+/// Nodes on both sides of a switch warn, and none can tell which side the operator wants.
+const REMEDY: &str = "keep both transports open, and restart each node that lacks the one that you \
+    want, once all are ready. If all have it and the warning stays, check that transport and the \
+    firewall, or switch back, as docs/transports.md describes";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Gives a member of release 0.1.8 the common remedy, because its own calls for its own transport.
+/// That release names its transport only in the warning.
+pub(crate) fn align_warning(node: &mut NodeReport) {
+    for problem in node.health.problems.iter_mut().filter(|problem| problem.name == MISMATCH) {
+        REMEDY.clone_into(&mut problem.remedy);
+        let named = problem.cause.split_once(" (port: ").and_then(|(own, rest)| {
+            Some(if own.contains("the adapter") { "adapter" } else { rest.split_once(')')?.0 })
+        });
+        node.transport = node.transport.take().or(named.map(str::to_owned));
+    }
+}
+
+/// Returns the transport that this node is configured with.
+pub(crate) fn own_transport(state: &State) -> String {
+    let has_adapter = state.discovery.transports.adapter.is_some();
+    if has_adapter { "adapter".to_owned() } else { state.discovery.paths.join(",") }
+}
 
 /// Dials the member `node` on the port if it lacks this node's adapter, or has removed this node.
 /// In the second case it answers with the removal notice (rule M11).

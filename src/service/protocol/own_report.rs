@@ -1,7 +1,9 @@
-//! What a member sends to the node that surveys the cluster.
+//! What a member sends to the node that surveys the cluster, and to all members in between.
+
+use std::collections::BTreeMap;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{Epoch, ReplicaId};
+use paxos_core::ids::{Epoch, Incarnation, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::operations::admin::{
@@ -16,8 +18,9 @@ pub(crate) struct OwnReport {
     pub(crate) node: NodeReport,
     pub(crate) troubled_groups: Vec<TroubledGroup>,
     pub(crate) backups: Option<BackupAge>,
-    /// Oldest first.
+    /// Its finished periods, oldest first. Release 0.1.8 reads and sends this in place of `share`.
     pub(crate) history: Vec<Activity>,
+    pub(crate) share: Option<Share>,
     /// Whether the host counts toward a quorum. Release 0.1.5 sends neither this nor what follows.
     pub(crate) can_vote: Option<bool>,
     #[serde(default)]
@@ -25,6 +28,38 @@ pub(crate) struct OwnReport {
     /// The members to which it has no link.
     #[serde(default)]
     pub(crate) absences: Vec<(ReplicaId, Absence)>,
+}
+
+/// What two members exchange about once a second.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Update {
+    pub(crate) is_ready: bool,
+    /// Whether the sender has missed updates, and asks for the whole history.
+    pub(crate) wants_all: bool,
+    pub(crate) own: Share,
+    /// These two are sent only to a member that wants all.
+    pub(crate) ended: Vec<Share>,
+    pub(crate) events: Vec<SeenEvent>,
+}
+
+/// A member's process, from its start to its end.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Run {
+    pub(crate) replica: ReplicaId,
+    pub(crate) life: Incarnation,
+}
+
+/// The part of the cluster's activity that one run has counted.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Share {
+    pub(crate) run: Run,
+    /// The time since period 0 began, and since the newest figure was measured.
+    pub(crate) age_ms: i64,
+    pub(crate) silence_ms: i64,
+    /// Whether it replaces the known periods, or only the newest of them.
+    pub(crate) is_whole: bool,
+    /// The periods with any activity, by number. The last may be unfinished.
+    pub(crate) periods: BTreeMap<u32, Activity>,
 }
 
 /// An event, as one member has seen it.

@@ -4,25 +4,18 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::operations::admin::StatusReport;
 use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::{calls, exchange};
-use crate::service::groups::Groups;
-use crate::service::groups::any_replica::AnyReplica;
 use crate::service::protocol::message::{Request, Response, decode, is_unknown_request};
-use crate::service::protocol::own_report::OwnReport;
-use crate::service::survey::Surveyor;
 use crate::service::survey::picture::{Route, route};
-use crate::service::survey::reports::{Reply, keeps_up};
-
-/// The pause between two questions to the members that only a neighbour reaches.
-const RELAY_PAUSE: Duration = Duration::from_secs(1);
+use crate::service::survey::reports::Reply;
+use crate::service::survey::{Surveyor, run_of};
 
 impl Surveyor {
     /// Returns a member's reply, and the round trip to it.
@@ -95,65 +88,31 @@ impl Surveyor {
         }
     }
 
-    /// Answers a call for this node's report, or passes it on to the member that it names.
+    /// Answers a call for this node's report or update, or passes it on to the member that it names.
     pub(crate) async fn answer_call(self: Arc<Self>, switch: Switch, call: Incoming) {
         let report = self.encoded_report(&switch, &call.request.body).await;
         switch.answer(&call, report.ok_or(CallKind::NotServed));
     }
 
     async fn encoded_report(&self, switch: &Switch, request: &[u8]) -> Option<Bytes> {
-        let member = ReplicaId::new(u16::from_le_bytes(*request.first_chunk()?));
-        let own = self.state.node()?.identity.replica;
-        if member != own {
-            let (_, limit) = route(&switch.links(), own, member);
-            return call(switch, member, member, limit).await;
+        let (member, update) = request.split_first_chunk()?;
+        let member = ReplicaId::new(u16::from_le_bytes(*member));
+        let own = run_of(self.state.node()?);
+        if member != own.replica {
+            let (_, limit) = route(&switch.links(), own.replica, member);
+            let request = request_for(member);
+            return calls::call(switch, member, calls::SURVEY, request, limit).await.ok();
+        }
+        if let Ok(update) = decode(update) {
+            return self.answer_update(own, update);
         }
 
         let mut bytes = Vec::new();
         ciborium::into_writer(&self.own_report()?, &mut bytes).ok()?;
         Some(bytes.into())
     }
-
-    /// Tells health which members keep up behind a broken link. Sends nothing while there is none.
-    pub(super) async fn keep_asking_through_neighbours(&self, node: &AnyReplica, groups: &Groups) {
-        let switch = &groups.host.resources().switch;
-        loop {
-            let applied = node.shared().applied();
-            sleep(RELAY_PAUSE).await;
-
-            let members: Vec<_> = node.membership().members().map(|member| member.id).collect();
-            let own = node.identity.replica;
-            let asked = members.into_iter().map(|member| relayed(switch, own, member, applied));
-            groups.set_relayed(join_all(asked).await.into_iter().flatten().collect());
-        }
-    }
 }
 
-/// Returns `member`, if only a neighbour reaches it, and it keeps up and has applied `slot`.
-async fn relayed(
-    switch: &Switch,
-    own: ReplicaId,
-    member: ReplicaId,
-    slot: Slot,
-) -> Option<ReplicaId> {
-    let (Route::Call(host), limit) = route(&switch.links(), own, member) else { return None };
-    if host == member {
-        return None;
-    }
-
-    let report: OwnReport = decode(&call(switch, host, member, limit).await?).ok()?;
-    (keeps_up(&report.node.health) && report.node.status.applied >= slot).then_some(member)
-}
-
-async fn call(
-    switch: &Switch,
-    host: ReplicaId,
-    member: ReplicaId,
-    limit: Duration,
-) -> Option<Bytes> {
-    calls::call(switch, host, calls::SURVEY, request_for(member), limit).await.ok()
-}
-
-fn request_for(member: ReplicaId) -> Bytes {
+pub(super) fn request_for(member: ReplicaId) -> Bytes {
     Bytes::copy_from_slice(&member.number().to_le_bytes())
 }

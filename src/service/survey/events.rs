@@ -57,6 +57,9 @@ pub(super) struct Events {
     changes: VecDeque<(Time, SeenEvent)>,
     /// Since when each member is not connected, and whether it never was.
     absent: BTreeMap<ReplicaId, (Time, bool)>,
+    /// What other members have seen, with the ages that the events had at `inherited_at`.
+    inherited: Vec<SeenEvent>,
+    inherited_at: Time,
 }
 
 impl Events {
@@ -155,7 +158,24 @@ impl Events {
             seen.event.age = now.since(at);
             seen
         });
-        elections.chain(changes).collect()
+        elections.chain(changes).chain(self.inherited(now)).collect()
+    }
+
+    /// Keeps another member's events, so that the list outlasts a rolling restart as the charts do.
+    pub(super) fn inherit(&mut self, mut events: Vec<SeenEvent>, now: Time) {
+        // The cause of a younger one may still change.
+        events.retain(|seen| seen.event.age > SHUTDOWN_TIME);
+        events.extend(self.inherited(now));
+        self.inherited = merge(events.iter());
+        self.inherited_at = now;
+    }
+
+    fn inherited(&self, now: Time) -> Vec<SeenEvent> {
+        let mut events = self.inherited.clone();
+        for seen in &mut events {
+            seen.event.age = seen.event.age.saturating_add(now.since(self.inherited_at));
+        }
+        events
     }
 
     pub(super) fn absences(&self, now: Time) -> Vec<(ReplicaId, Absence)> {
@@ -197,7 +217,7 @@ fn push<T>(events: &mut VecDeque<T>, event: T) {
 }
 
 /// Lists each event once, newest first, with its earliest sighting and its best-informed cause.
-pub(super) fn merge<'a>(seen: impl Iterator<Item = &'a SeenEvent>) -> Vec<ClusterEvent> {
+pub(super) fn merge<'a>(seen: impl Iterator<Item = &'a SeenEvent>) -> Vec<SeenEvent> {
     let mut seen: Vec<_> = seen.collect();
     seen.sort_by_key(|seen| core::cmp::Reverse((seen.insight, seen.event.cause.is_some())));
 
@@ -216,7 +236,7 @@ pub(super) fn merge<'a>(seen: impl Iterator<Item = &'a SeenEvent>) -> Vec<Cluste
         *count += 1;
         *count <= EVENTS_MAX
     });
-    merged.into_iter().map(|seen| seen.event).collect()
+    merged
 }
 
 /// A node sees a change in some epoch after its previous sample, so two nodes may name different ones.
@@ -274,7 +294,7 @@ mod tests {
         let line = |ClusterEvent { age, what, cause }| {
             format!("{age:?} {what}: {}", cause.unwrap_or_default())
         };
-        merge(seen.iter()).into_iter().map(line).collect()
+        merge(seen.iter()).into_iter().map(|seen| line(seen.event)).collect()
     }
 
     #[test]

@@ -10,10 +10,11 @@ mod reports;
 #[cfg(test)]
 mod tests;
 mod tolerance;
+mod updates;
 mod verdict;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,14 +22,15 @@ use futures::future::{join, join_all, join3};
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_env::fs;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::base::blocking::spawn_blocking;
-use crate::operations::admin::{Activity, ClusterReport, NodeReport, SurveyedMember};
+use crate::operations::admin::{Activity, ClusterEvent, ClusterReport, NodeReport, SurveyedMember};
 use crate::service::backups::Backups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::admin::AdminForward;
-use crate::service::protocol::own_report::OwnReport;
+use crate::service::membership::transports::{align_warning, own_transport};
+use crate::service::protocol::own_report::{OwnReport, Run, Subject};
 use crate::service::state::{Phase, State};
 use crate::service::survey::events::{Events, Sample};
 use crate::service::survey::history::{History, Totals};
@@ -46,17 +48,20 @@ pub(crate) struct Surveyor {
     dir: PathBuf,
     cluster_name: Option<String>,
     pub(crate) has_console: bool,
+    began: Instant,
     measured: Mutex<Measured>,
 }
 
 #[derive(Default)]
 struct Measured {
-    own: History,
+    history: History,
     events: Events,
     disk_free_bytes: Option<u64>,
     memory_bytes: Option<u64>,
-    /// The history that each member last sent, and when, so that the charts keep a dead one's share.
-    histories: BTreeMap<ReplicaId, (Instant, Vec<Activity>)>,
+    /// The members that have last reported that they are not ready.
+    unready: BTreeSet<ReplicaId>,
+    /// The members that have answered the last update.
+    in_touch: BTreeSet<ReplicaId>,
 }
 
 impl Surveyor {
@@ -72,6 +77,7 @@ impl Surveyor {
             dir: dir.to_owned(),
             cluster_name: settings.cluster_name.clone(),
             has_console: settings.console,
+            began: Instant::now(),
             measured: Mutex::default(),
         }
     }
@@ -80,13 +86,23 @@ impl Surveyor {
         self.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Brings this node's share of the history up to date.
+    fn measure(&self) -> MutexGuard<'_, Measured> {
+        // Locked first, so that totals are recorded in order.
+        let mut measured = self.measured();
+        let totals = self.state.groups.get().map(|groups| Totals::of(&groups.host));
+        measured.history.record(totals.unwrap_or_default(), self.began.elapsed());
+        measured
+    }
+
     /// Samples this node until it is cancelled. A disk that hangs delays only its own figure.
     pub(crate) async fn keep_measuring(self: Arc<Self>) {
         let activity = async {
+            let mut end = self.began;
             loop {
-                let totals = self.state.groups.get().map(|groups| Totals::of(&groups.host));
-                self.measured().own.record(totals.unwrap_or_default());
-                sleep(Activity::PERIOD).await;
+                end += Activity::PERIOD;
+                sleep_until(end).await;
+                drop(self.measure());
             }
         };
         let resources = async {
@@ -103,8 +119,7 @@ impl Surveyor {
         let members = async {
             let Ok(node) = self.state.started().await else { return };
             let Some(groups) = self.state.groups.get() else { return };
-            join(self.keep_observing(node), self.keep_asking_through_neighbours(node, groups))
-                .await;
+            join(self.keep_observing(node), self.keep_exchanging_updates(node, groups)).await;
         };
         join3(activity, resources, members).await;
     }
@@ -149,7 +164,8 @@ impl Surveyor {
         let is_drained = groups.host.is_draining();
 
         self.observe(node);
-        let measured = self.measured();
+        let run = run_of(node);
+        let measured = self.measure();
         let now = node.shared().clock.now();
         let Measured { disk_free_bytes, memory_bytes, .. } = *measured;
         Some(Box::new(OwnReport {
@@ -161,10 +177,12 @@ impl Surveyor {
                 replicas,
                 leads,
                 is_drained,
+                transport: Some(own_transport(&self.state)),
             },
             troubled_groups,
             backups: self.backups.age(),
-            history: measured.own.periods(),
+            history: measured.history.own_periods(),
+            share: Some(measured.history.own_share(run, true)),
             can_vote: Some(can_vote),
             events: measured.events.seen(now),
             absences: measured.events.absences(now),
@@ -190,6 +208,7 @@ impl Surveyor {
             Reply::EarlierRelease | Reply::Silence(_) => None,
         });
         let reports: Vec<_> = reports.collect();
+        let (history, events) = self.recent_past(run_of(node), &reports);
 
         let prefixes = reports.iter().map(|report| report.node.status.committed);
         let committed = prefixes.max().unwrap_or_default();
@@ -203,35 +222,43 @@ impl Surveyor {
                 .iter()
                 .filter_map(|report| report.backups)
                 .min_by_key(|backups| backups.age.unwrap_or(Duration::MAX)),
-            history: self.merge_histories(reports.iter().copied()),
-            events: events::merge(reports.iter().flat_map(|report| &report.events)),
+            history,
+            events,
             ..reports::waiting(&own.node.health)
         };
 
         let links = reports::add_links(&mut cluster.members, &reports, &switch.links());
-        let up = reports::voting(&cluster.members, &reports);
+        let up = reports::voting(&mut cluster.members, &reports, committed);
+        let answering = reports::answering(&cluster.members, &up);
         let unknown = reports::select(&cluster.members, |member| member.report.is_none());
-        let mut tolerance = Tolerance::of(&membership, &links, &up, &unknown);
+        let tolerance_of = |membership: &Membership| {
+            Tolerance::of(membership, &links, &up, &unknown).with_answers(membership, &answering)
+        };
+        let mut tolerance = tolerance_of(&membership);
         groups.for_each_membership(|membership| {
             cluster.groups += 1;
-            tolerance = tolerance.min(Tolerance::of(membership, &links, &up, &unknown));
+            tolerance = tolerance.min(tolerance_of(membership));
         });
         reports::conclude(&mut cluster, &reports, &links, tolerance);
         cluster
     }
 
-    fn merge_histories<'a>(&self, reports: impl Iterator<Item = &'a OwnReport>) -> Vec<Activity> {
-        let now = Instant::now();
-        let histories = &mut self.measured().histories;
-        for report in reports {
-            histories.insert(report.node.status.replica, (now, report.history.clone()));
-        }
+    fn recent_past(&self, own: Run, reports: &[&OwnReport]) -> (Vec<Activity>, Vec<ClusterEvent>) {
+        let seen = events::merge(reports.iter().flat_map(|report| &report.events));
+        let elections = seen.iter().filter(|seen| matches!(seen.subject, Subject::Election(_)));
+        let ages: Vec<_> = elections.map(|seen| seen.event.age).collect();
 
-        histories.retain(|_, (received, _)| now - *received < history::SPAN);
-        history::merge(
-            histories.values().map(|(received, periods)| (now - *received, &periods[..])),
-        )
+        for report in reports {
+            self.keep_report(own, report);
+        }
+        let history = self.measure().history.sum(&ages, self.began.elapsed());
+        (history, seen.into_iter().map(|seen| seen.event).collect())
     }
+}
+
+fn run_of(node: &AnyReplica) -> Run {
+    let life = node.shared().published(|published| published.status.incarnation);
+    Run { replica: node.identity.replica, life }
 }
 
 /// Joins a member's reply with what this node knows from its heartbeats.
@@ -256,17 +283,23 @@ fn surveyed(
 
     let report = if let Reply::Report(report) = reply { Some(&report.node) } else { None };
     let applied = report.map(|report| report.status.applied).or(prefix);
+    let mut aligned = report.cloned().map(Box::new);
+    if let Some(report) = &mut aligned {
+        align_warning(report);
+    }
+
     SurveyedMember {
         id,
         address: member.addresses.first().cloned().unwrap_or_default(),
         is_voter: membership.voter_index(id).is_some(),
+        is_voting: false,
         is_connected,
         is_earlier_release: matches!(reply, Reply::EarlierRelease),
         silence: if let Reply::Silence(reason) = reply { Some(reason.clone()) } else { None },
         round_trip_us: round_trip.map(|time| time.as_micros() as u64),
         behind: applied.map(|applied| committed.max(applied).distance_from(applied)),
         known: report.map(|report| report.status.known).or(level.map(Into::into)),
-        report: report.cloned().map(Box::new),
+        report: aligned,
         links: Vec::new(),
         absence: None,
     }

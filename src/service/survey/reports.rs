@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::output::Role;
 
 use crate::base::links::Links;
@@ -10,6 +10,7 @@ use crate::base::problem::Problem;
 use crate::operations::admin::{
     ClusterReport, ClusterState, HealthReport, LinkReport, SurveyedMember, TroubledGroup,
 };
+use crate::service::groups::{GROUPS_UNAVAILABLE, SLOW_TO_APPLY};
 use crate::service::protocol::own_report::{OwnReport, TROUBLED_GROUPS_MAX};
 use crate::service::survey::tolerance::Tolerance;
 use crate::service::survey::verdict::{Facts, OtherGroups};
@@ -74,18 +75,46 @@ pub(super) fn keeps_up(health: &HealthReport) -> bool {
     })
 }
 
-/// Returns the members that count toward a quorum.
-pub(super) fn voting(members: &[SurveyedMember], reports: &[&OwnReport]) -> Vec<ReplicaId> {
+/// Returns the members that count toward a quorum, and marks those that vote in group 0 now.
+pub(super) fn voting(
+    members: &mut [SurveyedMember],
+    reports: &[&OwnReport],
+    committed: Slot,
+) -> Vec<ReplicaId> {
     let mut voting = select(members, |member| member.report.is_none() && member.is_connected);
     for report in reports {
-        let is_of_groups = |problem: &Problem| {
-            report.troubled_groups.iter().any(|group| group.problem == problem.name)
+        // A member that is behind still votes, if it is the state machine that lags and not the log.
+        let status = &report.node.status;
+        let unapplied = status.committed.max(status.applied).distance_from(status.applied);
+        let has_log = unapplied >= committed.distance_from(status.committed);
+        let is_excused = |problem: &Problem| {
+            let is_of_groups = report.can_vote.is_none()
+                && report.troubled_groups.iter().any(|group| group.problem == problem.name);
+            is_of_groups || has_log && problem.name == "behind"
         };
-        if report.can_vote.unwrap_or_else(|| can_vote(&report.node.health, is_of_groups)) {
-            voting.push(report.node.status.replica);
+        if report.can_vote == Some(true) || can_vote(&report.node.health, is_excused) {
+            voting.push(status.replica);
         }
     }
+
+    for member in members {
+        let has_leader = !unready_problems(member).any(|name| name == "no_leader");
+        member.is_voting = member.is_voter && has_leader && voting.contains(&member.id);
+    }
     voting
+}
+
+/// Returns those of the members that are `up` which answer requests once they have a leader.
+pub(super) fn answering(members: &[SurveyedMember], up: &[ReplicaId]) -> Vec<ReplicaId> {
+    let mut answering =
+        select(members, |member| unready_problems(member).all(|name| name == "no_leader"));
+    answering.retain(|id| up.contains(id));
+    answering
+}
+
+fn unready_problems(member: &SurveyedMember) -> impl Iterator<Item = &str> {
+    let problems = member.report.iter().flat_map(|report| &report.health.problems);
+    problems.filter(|problem| problem.is_unready()).map(|problem| problem.name.as_str())
 }
 
 pub(super) fn select(
@@ -137,14 +166,18 @@ pub(super) fn conclude(
     for report in reports {
         // A member knows of single replicas that are behind or stopped, but only on hosts that it reaches.
         let unseen = picture::cut_from(links, report.node.status.replica, &answered);
-        if unseen.is_empty() && report.node.health.live && !report.node.health.can_stop {
+        let HealthReport { live, can_stop, is_last_ready, .. } = report.node.health;
+        if unseen.is_empty() && live && !can_stop && !is_last_ready {
             tolerance = tolerance.min(Tolerance::NO_FURTHER_FAILURE);
         }
         let credible = report.troubled_groups.iter().filter(|group| {
             let sees_all = !group.voters.iter().any(|voter| unseen.contains(voter));
             sees_all || !group.is_unavailable || tolerance.failures.is_none()
         });
-        troubled.extend(credible.cloned());
+        troubled.extend(credible.map(|group| TroubledGroup {
+            is_unavailable: group.is_unavailable || is_unanswered(group, members, reports),
+            ..group.clone()
+        }));
     }
 
     cluster.leader = leader(members);
@@ -153,12 +186,16 @@ pub(super) fn conclude(
         links,
         ready: select(members, SurveyedMember::is_ready),
         unready: select(members, |member| member.silence.is_none() && !member.is_ready()),
+        voting: select(members, |member| member.is_voting),
         silent: select(members, |member| member.silence.is_some()),
         has_leader: cluster.leader.is_some(),
         has_warnings: reports.iter().any(|report| !report.node.health.problems.is_empty()),
         tolerance,
         groups: match cluster.troubled_groups.first() {
-            Some(worst) if worst.is_unavailable => OtherGroups::Unavailable,
+            Some(worst) if worst.is_unavailable && worst.problem == GROUPS_UNAVAILABLE => {
+                OtherGroups::Unavailable
+            }
+            Some(worst) if worst.is_unavailable => OtherGroups::Unanswered,
             Some(_) => OtherGroups::Troubled,
             None if cluster.groups > 0 => OtherGroups::Whole,
             None => OtherGroups::None,
@@ -168,6 +205,22 @@ pub(super) fn conclude(
     cluster.tolerates = tolerance.failures;
     cluster.is_uncertain = facts.is_uncertain();
     (cluster.state, cluster.summary) = facts.judge();
+}
+
+/// Returns whether each running voter of a group reports that its state machine lags.
+fn is_unanswered(
+    group: &TroubledGroup,
+    members: &[SurveyedMember],
+    reports: &[&OwnReport],
+) -> bool {
+    let lags =
+        |of: &TroubledGroup| of.group == group.group && SLOW_TO_APPLY.contains(&&*of.problem);
+    let mut voters = members.iter().filter(|member| group.voters.contains(&member.id));
+    lags(group)
+        && voters.all(|voter| {
+            let report = reports.iter().find(|report| report.node.status.replica == voter.id);
+            report.map_or(!voter.is_connected, |report| report.troubled_groups.iter().any(lags))
+        })
 }
 
 /// Returns the leader with the highest ballot, unless it is down or denies it.

@@ -173,6 +173,7 @@ fn check_survey(oracle: &Oracle, pattern: Pattern, heard: &Links, answered: &[Re
             links: &links,
             ready,
             unready,
+            voting: Vec::new(),
             silent: silent.clone(),
             has_leader: leader.is_some_and(|leader| answered.contains(leader)),
             has_warnings: false,
@@ -201,14 +202,15 @@ fn health_agrees_with_the_protocol_for_every_pattern_of_broken_links() {
             let answered: Vec<_> = pattern.ids().filter(answers).collect();
             check_survey(&oracle, pattern, &heard, &answered);
 
-            let network = Network { links: Arc::new(heard), relayed: answered };
+            let network =
+                Network { links: Arc::new(heard), relayed: answered, unready: Vec::new() };
             let is_spare = oracle.serves(pattern.without(own));
             let is_right = match Need::of(own, &pattern.membership(), is_linked, &network) {
                 Need::Spare => is_spare,
                 Need::ForLinks | Need::ForQuorum => !is_spare,
                 // Only a link between two nodes that it does not reach is hidden from it.
                 Need::Unknown => pattern.ids().filter(|id| !is_linked(*id)).count() >= 2,
-                Need::SpareIfLinked => false,
+                Need::SpareIfLinked | Need::ForAnswers => false,
             };
             assert!(is_right, "{pattern:?}, asked at {own}");
         }
@@ -220,7 +222,7 @@ fn node_may_stop_with_a_doubt_beside_peers_that_list_no_links() {
     let whole = Pattern { nodes: 3, bits: 0b111 };
     let need = |listing: u16, live: u16| {
         let links = Arc::new(whole.listed_by(|id| id.number() <= listing));
-        let network = Network { links, relayed: Vec::new() };
+        let network = Network { links, ..Network::default() };
         Need::of(ReplicaId::new(1), &whole.membership(), |id| id.number() <= live, &network)
     };
 
@@ -234,7 +236,8 @@ fn voter_behind_a_broken_link_counts_only_once_it_has_reported() {
     let [middle, own, far] = [1, 2, 3].map(ReplicaId::new);
     let chain = Pattern { nodes: 3, bits: 0b011 };
     let need = |relayed| {
-        let network = Network { links: Arc::new(chain.listed_by(|id| id != far)), relayed };
+        let links = Arc::new(chain.listed_by(|id| id != far));
+        let network = Network { links, relayed, unready: Vec::new() };
         Need::of(own, &chain.membership(), |id| id == middle, &network)
     };
     assert_eq!([vec![], vec![far]].map(need), [Need::Unknown, Need::Spare]);

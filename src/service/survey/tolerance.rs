@@ -43,6 +43,13 @@ impl Tolerance {
         }
     }
 
+    /// Lowers the figures so that one of the `answering` voters remains. Votes alone serve no request.
+    pub(super) fn with_answers(self, membership: &Membership, answering: &[ReplicaId]) -> Self {
+        let voters = membership.voters_where(|id| answering.contains(&id));
+        let spare = Some(voters.len().saturating_sub(1));
+        self.min(Self { failures: spare, at_worst: spare, at_best: spare })
+    }
+
     /// Returns what both of two groups survive.
     pub(super) fn min(self, other: Self) -> Self {
         Self {

@@ -16,6 +16,8 @@ pub(super) enum OtherGroups {
     None,
     Whole,
     Troubled,
+    /// One has a quorum, but no replica that answers.
+    Unanswered,
     Unavailable,
 }
 
@@ -25,6 +27,8 @@ pub(super) struct Facts<'a> {
     pub(super) ready: Vec<ReplicaId>,
     pub(super) unready: Vec<ReplicaId>,
     pub(super) silent: Vec<ReplicaId>,
+    /// The members whose votes count, whether or not they are ready.
+    pub(super) voting: Vec<ReplicaId>,
     pub(super) has_leader: bool,
     pub(super) has_warnings: bool,
     pub(super) tolerance: Tolerance,
@@ -47,7 +51,10 @@ impl Facts<'_> {
         let mut findings = Vec::from_iter(self.outage().map(str::to_owned));
         findings.extend(names(&self.silent).map(|names| format!("no answer from {names}")));
         findings.extend(self.broken_links());
-        findings.extend(names(&self.unready).map(|names| format!("not ready: {names}")));
+        let (voting, others): (Vec<_>, Vec<_>) =
+            self.unready.iter().copied().partition(|id| self.voting.contains(id));
+        findings.extend(names(&voting).map(|names| format!("voting, but not ready: {names}")));
+        findings.extend(names(&others).map(|names| format!("not ready: {names}")));
         if findings.is_empty() && self.groups == OtherGroups::Troubled {
             findings.push("some groups need attention".to_owned());
         }
@@ -74,7 +81,10 @@ impl Facts<'_> {
             (true, false) if self.groups != OtherGroups::None => "some groups have no quorum",
             (_, false) => "the cluster has no quorum",
             (true, true) if self.groups == OtherGroups::Unavailable => "some groups have no quorum",
-            (true, true) if self.ready.is_empty() => "no member serves",
+            (true, true) if self.ready.is_empty() => "there is a quorum, but no member serves",
+            (true, true) if self.groups == OtherGroups::Unanswered => {
+                "some groups have a quorum, but no replica that serves"
+            }
             (true, true) => return None,
         })
     }

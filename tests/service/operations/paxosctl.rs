@@ -1,10 +1,13 @@
 //! `paxosctl` and the metrics, against running hosts.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, mpsc};
 
-use paxos::GroupId;
+use futures::future::{join, join_all};
+use paxos::{AppNode, GroupId};
 use serde_json::{Value, json};
-use testkit::eventually;
+use testkit::{PATIENCE, eventually};
+use tokio::sync::Semaphore;
 
 use crate::support::groups::Counter;
 use crate::support::hosts::{create, settings, start};
@@ -152,4 +155,46 @@ async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node(
     assert!(eventually("a read", async || node.read(|counter| counter.0).await.ok()).await >= 1);
     operator.refuses("snapshot --group 1 2", "group 1 does not exist").await;
     operator.refuses("drain 2", "still leads group 0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+async fn can_stop_waits_for_another_voter_to_apply_even_while_all_are_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let open = async |mut settings: paxos::Settings| {
+        settings.node.request_timeout = PATIENCE;
+        let node = paxos::open(settings, Counter(0)).await.unwrap();
+        node.ready().await.unwrap();
+        node
+    };
+    let nodes = join_all(settings(dir.path(), 3, 3).into_iter().map(open)).await;
+    operator.prints("health --can-stop 1", "can be stopped now: yes").await;
+
+    let status = operator.json("status 1").await;
+    let build = status["nodes"][0]["status"]["build"].as_str().unwrap();
+    assert_eq!(operator.prints("status 1", build).await.matches(build).count(), 3);
+
+    let held = Arc::new(Semaphore::new(0));
+    let hold = |node: &AppNode<Counter>| {
+        let node = node.clone();
+        let held = Arc::clone(&held);
+        let (release, released) = mpsc::channel::<()>();
+        let query = move |_: &Counter| {
+            held.add_permits(1);
+            tokio::task::block_in_place(|| released.recv().is_ok())
+        };
+        (release, async move { node.read(query).await })
+    };
+    let (releases, queries): (Vec<_>, Vec<_>) = nodes[1..].iter().map(hold).unzip();
+
+    let check = async {
+        drop(held.acquire_many(2).await);
+        nodes[0].execute(1).await.unwrap();
+        operator.refuses("health --can-stop --timeout 2 1", "none has applied slot").await;
+        operator.prints("health --can-stop 2", "can be stopped now: yes").await;
+        drop(releases);
+    };
+    join(join_all(queries), check).await;
+    operator.prints("health --can-stop 1", "can be stopped now: yes").await;
 }

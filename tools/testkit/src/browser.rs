@@ -51,8 +51,12 @@ impl Page {
 
     /// Returns the text that the page shows now.
     pub fn text(&mut self) -> String {
-        let expression = json!({ "expression": "document.body?.innerText" });
-        let result = self.call("Runtime.evaluate", &expression);
+        self.evaluate("document.body?.innerText")
+    }
+
+    /// Runs a script in the page, and returns its result if that is a string.
+    pub fn evaluate(&mut self, script: &str) -> String {
+        let result = self.call("Runtime.evaluate", &json!({ "expression": script }));
         result["result"]["value"].as_str().unwrap_or_default().to_owned()
     }
 

@@ -5,6 +5,7 @@ use testkit::browser::Page;
 use testkit::{Process, wait_for};
 
 use crate::run::{SECRET, Site};
+use crate::support::client::{Answer, encode};
 
 fn survey(site: &Site, node: u16) -> Value {
     let response = site.wait_for_http(node, "GET /console.json HTTP/1.1", 200);
@@ -32,6 +33,58 @@ fn console_has_a_strict_policy_and_a_setting_turns_it_off() {
 }
 
 #[test]
+#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+fn charts_count_a_pipeline_as_one_command() {
+    let site = Site::new();
+    let _nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_answer(1, "SET key 0", &Answer::ok());
+
+    let mut client = site.connect(1).unwrap();
+    for _ in 0..100 {
+        client.send_raw(&encode(&["SET", "key", "1"]).repeat(16)).unwrap();
+        assert!((0..16).all(|_| client.receive().unwrap() == Answer::ok()));
+    }
+
+    let charted = wait_for("the chart", || {
+        let survey = survey(&site, 2);
+        let periods = survey["history"].as_array()?.iter();
+        Some(periods.filter_map(|of| of["proposed"].as_u64()).sum::<u64>()).filter(|sum| *sum > 100)
+    });
+    // The start adds a few commands, such as the opening of sessions.
+    assert!(charted < 130, "{charted}");
+}
+
+fn wait_for_texts(page: &mut Page, expected: &[&str]) {
+    wait_for(expected[0], || {
+        let text = page.text();
+        expected.iter().all(|part| text.contains(part)).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "external: needs Chromium"]
+fn open_page_gives_one_advice_during_a_switch_and_keeps_a_selection() {
+    let site = Site::new();
+    let mut nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_http(1, "GET /readyz HTTP/1.1", 200);
+    let mut page = Page::open(&format!("http://{}/", site.status(1)));
+    wait_for_texts(&mut page, &["Healthy", "Log commands"]);
+
+    nodes[2].kill();
+    nodes[2] = Process::spawn(site.command(3, SECRET).env("PAXOS_TRANSPORT", "tcp"));
+    wait_for_texts(&mut page, &["Replicas 1, 2, 3: transport mismatch", "; tcp on replica 3"]);
+    assert_eq!(page.text().matches("restart each node").count(), 1);
+
+    // The uptimes in the same table change each second.
+    page.evaluate("getSelection().selectAllChildren(document.querySelector('#members small'))");
+    nodes[1].kill();
+    nodes[2].kill();
+    wait_for_texts(&mut page, &["Unavailable", "see paxosctl recover"]);
+    assert_eq!(page.evaluate("getSelection().toString()"), site.peer(1));
+    assert!(!page.text().contains('`'));
+}
+
+#[test]
 #[ignore = "external: needs Chromium"]
 fn open_page_reports_the_death_of_the_leader_and_then_the_recovery() {
     let site = Site::new();
@@ -44,17 +97,12 @@ fn open_page_reports_the_death_of_the_leader_and_then_the_recovery() {
     let viewed = leader % 3 + 1;
 
     let mut page = Page::open(&format!("http://{}/", site.status(viewed)));
-    let mut wait_for_texts = |expected: &[&str]| {
-        wait_for(expected[0], || {
-            let text = page.text();
-            expected.iter().all(|part| text.contains(part)).then_some(())
-        });
-    };
+    let mut wait_for_texts = |expected: &[&str]| wait_for_texts(&mut page, expected);
     wait_for_texts(&["Healthy", "1 failure", "3 of 3"]);
 
     nodes[usize::from(leader) - 1].kill();
     wait_for_texts(&[
-        "Degraded",
+        "Degraded, but serving",
         &format!("No answer from replica {id}"),
         "No further failure",
         "Remedy",

@@ -70,8 +70,12 @@ impl Site {
         self.start_with(node, SECRET)
     }
 
+    pub(crate) fn connect(&self, node: u16) -> Option<Client> {
+        Client::connect(self.servers.client_address(node), PATIENCE).ok()
+    }
+
     fn say(&self, node: u16, line: &str) -> Option<Answer> {
-        Client::connect(self.servers.client_address(node), PATIENCE).ok()?.say(line).ok()
+        self.connect(node)?.say(line).ok()
     }
 
     pub(crate) fn wait_for_answer(&self, node: u16, line: &str, expected: &Answer) {

@@ -1,21 +1,21 @@
 // Shows the survey of console.json. All text enters the page as text nodes, never as markup.
-/* global AbortSignal, document, fetch, performance, setInterval, setTimeout */
+/* global AbortSignal, Element, Text, document, fetch, performance, setInterval, setTimeout */
 "use strict";
 
 /**
  * The fields that the page uses. `paxos::operations::admin::ClusterReport` describes them.
  * @typedef {{name: string, severity: string, cause: string, remedy: string}} Problem
- * @typedef {{role: string, release: string, uptime_ms: number, room: string, stopped: ?string,
+ * @typedef {{role: string, release: string, build?: string, uptime_ms: number, room: string, stopped: ?string,
  *   links?: {peer: number, transport: string}[]}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,
- *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean}} NodeReport
+ *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean, transport: ?string}} NodeReport
  * @typedef {{to: number, works: boolean, round_trip_us: ?number}} Link
- * @typedef {{id: number, address: string, is_voter: boolean, is_connected: boolean,
+ * @typedef {{id: number, address: string, is_voter: boolean, is_voting: boolean, is_connected: boolean,
  *   is_earlier_release: boolean, silence: ?string, round_trip_us: ?number, behind: ?number,
  *   known: ?{machine: number}, report: ?NodeReport, links: Link[],
  *   absence: ?{duration_ms: number, is_lower_bound: boolean}}} Member
  * @typedef {{group: number, kind: string, voters: number[], is_unavailable: boolean, problem: string}} Group
- * @typedef {{proposed: number, applied: number, reads: number, commits: number, commit_us: number,
+ * @typedef {{proposed: number, reads: number, commits: number, commit_us: number,
  *   commit_p99_us?: number, elections: number}} Activity
  * @typedef {{age_ms: number, what: string, cause: ?string}} ClusterEvent
  * @typedef {{cluster: ?string, replica: ?number, state: string, summary: string, leader: ?number,
@@ -35,7 +35,7 @@ const UNKNOWN = { text: "\u2013" };
 /** @type {Record<string, Value>} */
 const STATES = {
   healthy: { text: "Healthy", tone: "good" },
-  degraded: { text: "Degraded", tone: "warning" },
+  degraded: { text: "Degraded, but serving", tone: "warning" },
   unavailable: { text: "Unavailable", tone: "bad" },
   waiting: { text: "Not a member yet", tone: "warning" },
 };
@@ -52,6 +52,7 @@ const SHORTFALLS = ["members_missing", "groups_under_replicated"];
 const CONSEQUENCES = [...SHORTFALLS, "groups_unavailable", "hosts_dead", "no_leader", "group_no_leader"];
 /** With these, a member is missed although its links work. */
 const ABSENCES = ["stopped", "stopping", "disk_full", "disk_stalled", "driver_stuck", "log_repair", "behind", "catching_up"];
+const MISMATCH = "transport_mismatch";
 /** A member is the slow one if its best link takes this many times as long as the best of all. */
 const SLOWER = 4;
 
@@ -77,16 +78,53 @@ function valueElement(tag, { text, note, tone }) {
   return element(tag, note ? [text, element("small", [note])] : [text], tone);
 }
 
+/** Splits a text so that what it puts in backticks shows as code. @param {string} text */
+function withCode(text) {
+  return text.split(/`([^`]+)`/).map((part, index) => (index % 2 === 1 ? element("code", [part]) : part));
+}
+
+/** Replaces only the characters that differ. @param {Text} target @param {string} text */
+function patchText(target, text) {
+  const old = target.data;
+  const shorter = Math.min(old.length, text.length);
+  let start = 0;
+  while (start < shorter && old[start] === text[start]) start += 1;
+  let end = 0;
+  while (start + end < shorter && old.at(-1 - end) === text.at(-1 - end)) end += 1;
+  if (old !== text) target.replaceData(start, old.length - start - end, text.slice(start, text.length - end));
+}
+
 /**
- * Replaces an element's children, and hides its section if there are none. Equal content stays in
- * place, so that it can be selected and copied.
+ * Gives `target` the content of `next`. It keeps its nodes, because replacing one ends a selection.
+ * @param {Element} target @param {Element} next
+ */
+function patch(target, next) {
+  const children = [...next.childNodes];
+  while (target.childNodes.length > children.length) target.lastChild?.remove();
+
+  children.forEach((child, index) => {
+    const old = target.childNodes[index];
+    if (old instanceof Text && child instanceof Text) {
+      patchText(old, child.data);
+    } else if (old instanceof Element && child instanceof Element && old.tagName === child.tagName) {
+      for (const name of old.getAttributeNames()) if (!child.hasAttribute(name)) old.removeAttribute(name);
+      for (const { name, value } of child.attributes) old.setAttribute(name, value);
+      patch(old, child);
+    } else if (old) {
+      old.replaceWith(child);
+    } else {
+      target.append(child);
+    }
+  });
+}
+
+/**
+ * Sets an element's children, and hides its section if there are none.
  * @param {string} id @param {(Node | string)[]} children
  */
 function fill(id, children) {
   const target = byId(id);
-  const next = /** @type {HTMLElement} */ (target.cloneNode());
-  next.append(...children);
-  if (!next.isEqualNode(target)) target.replaceChildren(...next.childNodes);
+  patch(target, element("div", children));
 
   const section = target.closest("section");
   if (section) section.hidden = children.length === 0;
@@ -95,6 +133,11 @@ function fill(id, children) {
 /** @param {number} number @param {string} noun */
 function count(number, noun) {
   return `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+/** @param {number[]} ids */
+function replicas(ids) {
+  return `${ids.length === 1 ? "replica" : "replicas"} ${ids.join(", ")}`;
 }
 
 /** @param {string} text */
@@ -149,10 +192,13 @@ function facts(survey) {
   const { members, leader, groups } = survey;
   if (members.length === 0) return [];
 
+  const onlyVoting = members.filter((member) => member.is_voting && member.report?.health.ready === false).length;
+  const votingNote = onlyVoting > 0 ? `${onlyVoting} more only ${onlyVoting === 1 ? "votes" : "vote"}` : undefined;
+
   /** @type {[string, Value][]} */
   const values = [
     ["Survives now", tolerance(survey)],
-    ["Members ready", { text: `${members.filter(isUp).length} of ${members.length}` }],
+    ["Members ready", { text: `${members.filter(isUp).length} of ${members.length}`, note: votingNote }],
     ["Leader", leader === null ? { text: "None", tone: "bad" } : { text: `Replica ${leader}` }],
     ["Newest backup", backup(survey)],
   ];
@@ -176,7 +222,7 @@ function remedyForSilence({ links }, { leader, tolerates, troubled_groups }) {
   const first = "start it or check its network";
   if (leader === null && tolerates !== null) return first;
   if (leader === null) return `${first}. Only if a majority is gone for good, see \`paxosctl recover\``;
-  const hasLostGroup = troubled_groups.some((group) => group.is_unavailable);
+  const hasLostGroup = troubled_groups.some((group) => group.problem === "groups_unavailable");
   return `${first}. If it is gone for good, ${hasLostGroup ? "see `paxosctl recover-groups`" : "replace it"}`;
 }
 
@@ -206,10 +252,28 @@ function distant(members) {
   return members.filter((_, index) => Number.isFinite(nearest[index]) && nearest[index] > limit).map(({ id }) => id);
 }
 
+/** Says which members use which transport, if they differ. @param {Member[]} members */
+function transportSplit(members) {
+  const names = [...new Set(members.flatMap(({ report }) => report?.transport ?? []))];
+  const users = (/** @type {string} */ name) => members.filter(({ report }) => report?.transport === name);
+  const parts = names.map((name) => `${name} on ${replicas(users(name).map(({ id }) => id))}`);
+  return names.length > 1 ? `the transports differ: ${parts.join("; ")}` : undefined;
+}
+
+/** Returns the one card for both sides of a switch of transports. @param {Member[]} members @returns {Card[]} */
+function transportCards(members) {
+  const warnings = members.flatMap(({ id, report }) =>
+    (report?.health.problems ?? []).filter(({ name }) => name === MISMATCH).map((problem) => ({ id, problem })));
+  if (warnings.length === 0) return [];
+
+  const cause = transportSplit(members) ?? warnings.map(({ id, problem }) => `replica ${id} says: ${problem.cause}`).join("; ");
+  return [{ ids: warnings.map(({ id }) => id), problem: { ...warnings[0].problem, cause } }];
+}
+
 /** Returns one card for each cause, without the problems that only follow from it. @param {Survey} survey */
 function causes(survey) {
   const { members } = survey;
-  const cards = linkCards(members.filter((member) => member.silence === null));
+  const cards = [...linkCards(members.filter((member) => member.silence === null)), ...transportCards(members)];
   const own = (/** @type {Member} */ { report }) => report?.health.problems ?? [];
   const isAbsent = (/** @type {Member} */ member) => own(member).some(({ name }) => ABSENCES.includes(name));
   const far = distant(members);
@@ -222,7 +286,7 @@ function causes(survey) {
     }
 
     const explained = cutFrom(member).length > 0 ? CONSEQUENCES : members.some(isAbsent) ? SHORTFALLS : [];
-    for (const problem of own(member).filter(({ name }) => !explained.includes(name))) {
+    for (const problem of own(member).filter(({ name }) => name !== MISMATCH && !explained.includes(name))) {
       const isSlowness = problem.name === "slow_network";
       const ids = isSlowness && far.length > 0 ? far : [member.id];
       const key = (/** @type {Problem} */ of) => (isSlowness ? of.name : JSON.stringify(of));
@@ -239,9 +303,9 @@ function problems(survey) {
   const isWarning = (/** @type {Problem} */ problem) => Number(problem.severity !== "unready");
   const sorted = causes(survey).sort((a, b) => isWarning(a.problem) - isWarning(b.problem));
   return sorted.map(({ problem, ids }) => {
-    const title = `${ids.length === 1 ? "Replica" : "Replicas"} ${ids.join(", ")}: ${problem.name.replaceAll("_", " ")}`;
-    const cause = element("p", [element("strong", [title]), element("br", []), capitalize(problem.cause)]);
-    const remedy = element("p", [`Remedy: ${problem.remedy}`]);
+    const title = `${capitalize(replicas(ids))}: ${problem.name.replaceAll("_", " ")}`;
+    const cause = element("p", [element("strong", [title]), element("br", []), ...withCode(capitalize(problem.cause))]);
+    const remedy = element("p", withCode(`Remedy: ${problem.remedy}`));
     return element("li", [cause, remedy], isWarning(problem) ? "warning" : "bad");
   });
 }
@@ -260,11 +324,12 @@ function table(labels, rows) {
 }
 
 /** @param {Member} member @returns {Value} */
-function condition({ silence, report, is_connected }) {
+function condition({ silence, report, is_connected, is_voting }) {
   if (silence !== null) return { text: "No answer", tone: "bad" };
   if (!report) return is_connected ? { text: "Connected" } : { text: "Not connected", tone: "bad" };
   if (report.status.stopped !== null) return { text: "Stopped", tone: "bad" };
-  return report.health.ready ? { text: "Ready", tone: "good" } : { text: "Not ready", tone: "bad" };
+  if (report.health.ready) return { text: "Ready", tone: "good" };
+  return { text: is_voting ? "Not ready, but votes" : "Not ready", tone: "bad" };
 }
 
 /** Says what the member's links run on. @param {Member} member */
@@ -296,6 +361,7 @@ function memberRow(member, survey) {
     { text: `Replica ${id}`, note: address },
     { ...condition(member), note: report ? `up for ${formatAge(report.status.uptime_ms)}` : downtime(member) },
     report?.is_drained ? { text: role, note: "drained", tone: "warning" } : { text: role },
+    { text: report?.transport ?? UNKNOWN.text },
     links(member),
     ...(survey.groups > 0 ? [share] : []),
     behind === null ? UNKNOWN : { text: count(behind, "slot") },
@@ -303,6 +369,7 @@ function memberRow(member, survey) {
     report?.status.room === "full" ? { text: "Full", tone: "bad" } : size(report?.disk_free_bytes),
     size(report?.memory_bytes),
     { text: release, note: known ? `level ${known.machine}` : undefined },
+    { text: report?.status.build ?? UNKNOWN.text },
   ];
 }
 
@@ -376,10 +443,9 @@ function charts({ history, groups }) {
   const elections = history.map((period) => period.elections);
   const total = elections.reduce((sum, won) => sum + won, 0);
 
-  // What a dead leader had proposed may be unknown, but the others have applied it.
   return [
-    gauge("Writes", "/s", (period) => Math.max(period.proposed, period.applied) / PERIOD_SECONDS),
-    gauge("Reads", "/s", (period) => period.reads / PERIOD_SECONDS),
+    gauge("Log commands", "/s", (period) => period.proposed / PERIOD_SECONDS),
+    gauge("Read queries", "/s", (period) => period.reads / PERIOD_SECONDS),
     commitChart(history),
     chart("Leader changes", [elections], formatNumber(total), groups > 0 ? "In all groups" : "Elections and transfers"),
   ];
@@ -392,11 +458,11 @@ function show(survey) {
   fill("name", [shown.cluster]);
   byId("verdict").className = state.tone ?? "";
   fill("state", [state.text]);
-  fill("summary", [`${capitalize(survey.summary)}.`]);
+  fill("summary", withCode(`${capitalize(survey.summary)}.`));
   fill("origin", survey.cluster ? [`Cluster ${survey.cluster}, as replica ${survey.replica} finds it`] : []);
 
-  const labels = ["Member", "State", "Role", "Links", ...(survey.groups > 0 ? ["Groups"] : [])];
-  labels.push("Behind", "Round trip", "Disk free", "Memory", "Version");
+  const labels = ["Member", "State", "Role", "Transport", "Links", ...(survey.groups > 0 ? ["Groups"] : [])];
+  labels.push("Behind", "Round trip", "Disk free", "Memory", "Version", "Build");
   fill("facts", facts(survey));
   fill("problems", problems(survey));
   fill("members", table(labels, survey.members.map((member) => memberRow(member, survey))));
@@ -415,7 +481,7 @@ function showStaleness() {
   const banner = byId("stale");
   banner.hidden = !isStale;
   if (!banner.hidden) {
-    banner.textContent = `This node does not answer, so the page is ${formatAge(age)} old. Try another member.`;
+    fill("stale", [`This node does not answer, so the page is ${formatAge(age)} old. Try another member.`]);
   }
 }
 

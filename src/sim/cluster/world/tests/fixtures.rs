@@ -21,6 +21,9 @@ pub(super) const fn slow_disk(write_millis: u64) -> Speeds {
     Speeds { write_millis, ..FAST }
 }
 
+/// Begins a text such as `slow 4 a`, which takes four seconds to apply on every machine but `a`.
+pub(super) const SLOW: &str = "slow ";
+
 /// The texts that were added since the last empty one.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Texts(Vec<String>);
@@ -30,6 +33,11 @@ impl App for Texts {
     type Reply = ();
 
     fn apply(&mut self, _: &Context, text: String) {
+        if let Some((seconds, fast)) = text.strip_prefix(SLOW).and_then(|rest| rest.split_once(' '))
+            && Process::current().is_some_and(|process| process.machine().name() != fast)
+        {
+            crate::sim::spend(Duration::from_secs(seconds.parse().unwrap()));
+        }
         if text.is_empty() { self.0 = Vec::new() } else { self.0.push(text) }
     }
 }

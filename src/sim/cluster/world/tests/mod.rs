@@ -4,6 +4,7 @@ mod broken_links;
 mod distances;
 mod fixtures;
 mod full_links;
+mod health;
 mod lookups;
 mod network;
 mod nodes;

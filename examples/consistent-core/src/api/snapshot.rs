@@ -35,8 +35,7 @@ pub(crate) struct SnapshotResponse {
     version: String,
 }
 
-/// Streams the state with every acknowledged write. Without a quorum, streams the local state, as
-/// that may be all that is left.
+/// Streams the state with every acknowledged write. Fails without a quorum.
 pub(crate) async fn save(
     member: Member,
     _: impl Stream<Item = Result<SnapshotRequest, Status>> + Send,
@@ -47,13 +46,7 @@ pub(crate) async fn save(
         ))
     })?;
 
-    let freshness = if member.leader().is_some() {
-        Freshness::Linearizable
-    } else {
-        tracing::warn!("no leader: the requested snapshot may lack the latest writes");
-        Freshness::Serializable
-    };
-    let Answer::Store(store) = member.ask(freshness, Query::Store).await? else {
+    let Answer::Store(store) = member.ask(Freshness::Linearizable, Query::Store).await? else {
         return Err(Status::internal("the answer type does not match the query"));
     };
 

@@ -2,6 +2,8 @@
 //!
 //! All keys are read at one revision. The copy starts at the next one, so that a watch of any
 //! revision that etcd wrote ends as compacted. The source is only read.
+//!
+//! No member is created if a client writes during the copy, or if etcd enforces users and roles.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -16,7 +18,6 @@ use etcd_api::messages::{
 };
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
-use paxos::process::console;
 use paxos::process::tls::Pem;
 use prost::Message;
 use tonic::client::Grpc;
@@ -59,9 +60,16 @@ pub(crate) struct Source {
 /// Creates the first member of a new cluster from a running etcd.
 pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), String> {
     target.check()?;
-    let (url, etcd) = source.connect().await?;
-    let order = target.record_order()?;
+    let (url, etcd, has_authentication) = source.connect().await?;
+    if has_authentication {
+        return Err(format!(
+            "{url} has authentication enabled, but this store has no users or roles, so every \
+             client could read and write all keys. If client certificates are enough for you, run \
+             `etcdctl auth disable`, and import again"
+        ));
+    }
 
+    let order = target.record_order()?;
     let failed = |status: Status| format!("cannot copy from {url}: {}", reason(&status));
     let mut attempts = 1..=ATTEMPTS;
     let (copied, store) = loop {
@@ -72,15 +80,17 @@ pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), Strin
         }
     };
 
-    let later = etcd.revision().await.map_err(failed)? - copied;
-    target.create(store, order).await?;
-    if later > 0 {
-        console::error_line(&format!(
-            "consistent-core: warning: {later} revisions were written during the copy, and are not \
-             in it. For a complete copy, stop etcd's clients and import again"
-        ));
-    }
-    Ok(())
+    let leases: Vec<_> = store.entries().map(|entry| entry.lease).collect();
+    let confirm = async {
+        if etcd.was_written_since(copied, &leases).await.map_err(failed)? {
+            return Err(format!(
+                "{url} took writes during the copy, so no member was created. Stop all of etcd's \
+                 clients, and import again"
+            ));
+        }
+        Ok(())
+    };
+    target.create(store, order, confirm).await
 }
 
 /// Returns the innermost cause, since tonic's own messages say only "transport error".
@@ -93,7 +103,8 @@ fn reason(status: &Status) -> String {
 }
 
 impl Source {
-    async fn connect(&self) -> Result<(Url, Etcd), String> {
+    /// Returns the first endpoint that answers, and whether it has authentication enabled.
+    async fn connect(&self) -> Result<(Url, Etcd, bool), String> {
         let mut failures = Vec::new();
         for text in &self.endpoints.0 {
             let scheme = if self.cacert.is_some() { "https" } else { "http" };
@@ -105,11 +116,15 @@ impl Source {
 
             let connected = self.endpoint(&url)?.connect().await.map(Etcd);
             let answered = match connected {
-                Ok(etcd) => etcd.revision().await.map(|_| etcd).map_err(|status| reason(&status)),
+                Ok(etcd) => etcd
+                    .has_authentication()
+                    .await
+                    .map(|has| (etcd, has))
+                    .map_err(|status| reason(&status)),
                 Err(error) => Err(root_cause(&error)),
             };
             match answered {
-                Ok(etcd) => return Ok((url, etcd)),
+                Ok((etcd, has_authentication)) => return Ok((url, etcd, has_authentication)),
                 Err(why) => failures.push(format!("{url}: {why}")),
             }
         }
@@ -170,15 +185,43 @@ impl Etcd {
         Ok(header.ok_or_else(|| Status::internal("a response has no header"))?.revision)
     }
 
+    /// Asks for a token without a name, because etcd 3.4 has no `AuthStatus`.
+    async fn has_authentication(&self) -> Result<bool, Status> {
+        match self.call::<(), ()>("/etcdserverpb.Auth/Authenticate", ()).await {
+            Err(status) if status.message().ends_with("authentication is not enabled") => Ok(false),
+            Err(status) if status.code() != Code::InvalidArgument => Err(status),
+            Ok(()) | Err(_) => Ok(true),
+        }
+    }
+
+    /// Returns whether the keys differ from those at the revision `copied`, whose leases are given.
+    /// The end of a lease does not count: that needs no client, and happens in the copy too.
+    async fn was_written_since(&self, copied: i64, leases: &[LeaseId]) -> Result<bool, Status> {
+        let revision = self.revision().await?;
+        if revision == copied {
+            return Ok(false);
+        }
+
+        let entries = self.entries(revision).await?;
+        let live = self.lease_ids().await?;
+        let lasts = |id: &LeaseId| *id == LeaseId::NONE || live.contains(id);
+        let before = leases.iter().filter(|id| lasts(id)).count();
+        let after = entries.iter().filter(|entry| lasts(&entry.lease)).count();
+        Ok(before != after || entries.iter().any(|entry| entry.modified.0 > copied))
+    }
+
+    async fn lease_ids(&self) -> Result<BTreeSet<LeaseId>, Status> {
+        let listed: LeaseLeasesResponse =
+            self.call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+        Ok(listed.leases.iter().map(|lease| LeaseId(lease.id)).collect())
+    }
+
     /// Returns the revision that was read, and the new store.
     async fn copy(&self) -> Result<(i64, Store), Status> {
         let revision = self.revision().await?;
         let entries = self.entries(revision).await?;
-        let listed: LeaseLeasesResponse =
-            self.call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
-        let attached = entries.iter().map(|entry| entry.lease).filter(|id| *id != LeaseId::NONE);
-        let ids: BTreeSet<_> =
-            attached.chain(listed.leases.iter().map(|it| LeaseId(it.id))).collect();
+        let mut ids = self.lease_ids().await?;
+        ids.extend(entries.iter().map(|entry| entry.lease).filter(|id| *id != LeaseId::NONE));
         let leases = stream::iter(ids).map(|id| self.lease(id)).buffered(LEASES_IN_FLIGHT);
         let leases: Vec<_> = leases.try_collect().await?;
         let store = Store::imported(Revision(revision).next(), leases, entries);

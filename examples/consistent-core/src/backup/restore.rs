@@ -91,7 +91,7 @@ pub(crate) async fn restore(
         None => load(file, &mut order).await.map(|store| (store, order)).map_err(Into::into),
     };
     let (store, order) = loaded.map_err(|error| failed(&*error))?;
-    target.create(store, order).await
+    target.create(store, order, async { Ok(()) }).await
 }
 
 async fn show(progress: &Progress) -> Infallible {
@@ -238,8 +238,13 @@ impl Target {
         RestoreOrder::record(&self.data_dir, address).map_err(|error| error.to_string())
     }
 
-    /// Creates the member, with `store` as its state.
-    pub(crate) async fn create(&self, mut store: Store, order: RestoreOrder) -> Result<(), String> {
+    /// Creates the member, with `store` as its state, unless `confirm` fails before the last step.
+    pub(crate) async fn create(
+        &self,
+        mut store: Store,
+        order: RestoreOrder,
+        confirm: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), String> {
         let dir = &self.data_dir;
         // The old cluster's members and alarms do not apply to the new one.
         store.clear_attributes();
@@ -254,8 +259,10 @@ impl Target {
         export(&store, &staged).await?;
 
         let backup = Backup::open(&staged).map_err(|error| error.to_string());
-        let restored =
-            backup.and_then(|backup| order.restore(&backup).map_err(|error| error.to_string()));
+        let restored = confirm
+            .await
+            .and(backup)
+            .and_then(|backup| order.restore(&backup).map_err(|error| error.to_string()));
         let _removed = fs::remove_file(&staged);
         let cluster = restored?;
         let dir = dir.display();

@@ -2,6 +2,9 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
 
 use paxos::Settings;
 use paxos::operations::backup::Progress;
@@ -50,8 +53,6 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     assert!(cluster.restore("saved").unwrap_err().contains("holds a member"));
     cluster.start(0, 1, "new");
     assert_eq!(contents(&cluster, 0), (revision, keys.clone()));
-    // The log records that a write is committed only with a later one.
-    cluster.ctl(0, "lease grant 3600").unwrap();
     cluster.members.kill(0);
     paxos::operations::backup::export_stopped(log, export).unwrap();
 
@@ -150,6 +151,54 @@ fn import_over_tls_keeps_revisions_versions_and_leases() {
     let entry = &cluster.json(0, "get a")["kvs"][0];
     assert_eq!((&entry["mod_revision"], &entry["version"]), (&(revision + 2).into(), &3.into()));
     assert_revoking_deletes_its_key(&cluster, &lease);
+}
+
+#[test]
+#[ignore = "external: needs etcd and etcdctl"]
+fn import_refuses_an_etcd_with_a_writer_or_with_roles() {
+    let etcd = find_program("ETCD", &["etcd"]);
+    let cluster = Cluster::new();
+    let _etcd = cluster.start_etcd(&etcd);
+    let dir = cluster.dir().join("m0");
+
+    let is_writing = AtomicBool::new(true);
+    let refusal = thread::scope(|scope| {
+        let mut put = cluster.etcdctl(0);
+        put.args(CLIENT_TLS.split_whitespace()).args(["put", "a", "1"]);
+        let is_writing = &is_writing;
+        scope.spawn(move || while is_writing.load(Relaxed) && put.output().is_ok() {});
+
+        // An import may fit between two writes.
+        let refusal = (0..100).find_map(|_| {
+            let _removed = fs::remove_dir_all(&dir);
+            cluster.import(CLIENT_TLS).err()
+        });
+        is_writing.store(false, Relaxed);
+        refusal
+    });
+    assert!(refusal.unwrap().contains("took writes during the copy"));
+    assert!(!dir.join("replica").exists());
+
+    for line in ["user add root:word", "role add root", "user grant-role root root", "auth enable"]
+    {
+        cluster.ctl(0, line).unwrap();
+    }
+    assert!(cluster.import(CLIENT_TLS).unwrap_err().contains("etcdctl auth disable"));
+    cluster.ctl(0, "--user=root:word auth disable").unwrap();
+    cluster.import(CLIENT_TLS).unwrap();
+}
+
+#[test]
+#[ignore = "external: needs etcdctl"]
+fn member_without_a_quorum_saves_no_snapshot() {
+    let mut cluster = Cluster::new();
+    cluster.start_all();
+    cluster.members.kill(1);
+    cluster.members.kill(2);
+    until("no leader", || ensure(!cluster.probe(0, "GET /readyz")?.contains(" 200 "), "ready"));
+
+    cluster.ctl(0, "snapshot save saved").unwrap_err();
+    assert!(!cluster.dir().join("saved").exists());
 }
 
 #[test]

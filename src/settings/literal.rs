@@ -61,11 +61,19 @@ pub(super) fn of_path(path: &Path) -> Option<&'static str> {
         Some(UNEXPANDED)
     } else if path.starts_with("~") {
         Some("starts with ~, which is not expanded")
-    } else if text.contains(" # ") {
+    } else if has_comment(&text) {
         Some("includes a comment")
     } else {
         None
     }
+}
+
+/// Looks for a `#` after white space. One before a digit is a number sign, as in `disk #2`.
+fn has_comment(text: &str) -> bool {
+    text.match_indices('#').any(|(at, _)| {
+        text[..at].ends_with(char::is_whitespace)
+            && !text[at + 1..].starts_with(|next: char| next.is_ascii_digit())
+    })
 }
 
 fn is_quoted(text: &str) -> bool {

@@ -36,14 +36,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 
 pub(super) use self::calls::answer_call;
-use self::take::{Writing, take};
+use self::take::{Taker, Writing, take};
 use crate::operations::admin::{Answer, BackupAge, BackupReport, Request};
 use crate::operations::backup::Progress;
 use crate::operations::backup_store::{BackupOptions, Destination, offload};
 use crate::service::backups::dump::DumpSlot;
 use crate::service::backups::images::OpenImages;
 use crate::service::backups::meters::BackupMeters;
-use crate::service::directory::REPLICA;
+use crate::service::directory::{REPLICA, mounts};
 use crate::service::groups::{Command, Groups, RestoreStep};
 use crate::service::state::State;
 use crate::types::metrics::Page;
@@ -114,7 +114,7 @@ impl Backups {
         let home = self.is_configured(destination).then(|| self.home.clone());
 
         let check = move || {
-            volume::check_mounts(&dir)?;
+            mounts::check_shared(&dir)?;
             home.map_or(Ok(()), |home| volume::check_unchanged(&dir, cluster, &home))
         };
         offload(move || Ok(check())).await.map_err(text)?
@@ -156,7 +156,7 @@ pub(super) async fn answer_admin(
     let destination =
         destination.ok_or("name a destination, or give the node the setting `backup.url`")?;
 
-    let id = take(backups, destination, progress).await?;
+    let id = take(backups, destination, Taker::Operator, progress).await?;
     Ok(Answer::BackedUp(BackupReport { url: destination.url_of(&id) }))
 }
 

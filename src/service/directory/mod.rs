@@ -21,9 +21,11 @@
 
 pub(super) mod adapter_log;
 pub(super) mod credentials;
+mod evidence;
 mod held_groups;
 pub(super) mod lineage_store;
 mod marks;
+pub(super) mod mounts;
 pub(super) mod opened;
 pub(super) mod state_dir;
 pub(super) mod stopped;

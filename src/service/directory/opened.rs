@@ -8,7 +8,7 @@ use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 use crate::base::problem::Problem;
 use crate::operations::backup::recover::{kept_clusters, unfinished_log};
 use crate::service::directory::transport_change::TransportChange;
-use crate::service::directory::{Directory, Record, credentials, lineage_store, storage};
+use crate::service::directory::{Directory, Record, credentials, evidence, lineage_store, storage};
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Source};
@@ -32,6 +32,8 @@ pub(crate) struct Opened {
     pub(crate) record: Record,
     pub(crate) lineage: Lineage,
     pub(crate) interrupted_recovery: Option<Problem>,
+    /// The data of a cluster that keeps this empty node from founding one.
+    pub(crate) evidence: Option<String>,
     pub(crate) has_run: bool,
     /// Whether the replica has run before, and the lock does not show that it has stopped.
     pub(crate) may_be_copy: bool,
@@ -43,6 +45,7 @@ pub(crate) fn open_directory(
     support: GroupSupport,
 ) -> Result<(Opened, ClusterCredentials), ServiceError> {
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
+    evidence::check_path(path)?;
     let directory = Directory::lock(path)?;
     let (stored, key, format, lineage) = if let Some(record) = directory.record()? {
         check_restored_application(&directory, &record, settings)?;
@@ -96,6 +99,7 @@ pub(crate) fn open_directory(
 
     let opened = Opened {
         interrupted_recovery: interrupted_recovery(&directory),
+        evidence: format.is_none().then(|| evidence::find(path, &settings.peers)).flatten(),
         directory: Arc::new(directory),
         key,
         format,

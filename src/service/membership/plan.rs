@@ -195,7 +195,9 @@ impl Planner {
             unreachable!("a round with a member founds nothing");
         };
 
-        if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
+        if let Some(evidence) = node.profile.as_ref().and_then(|own| own.evidence.as_ref()) {
+            Err(evidence.escape_debug().to_string())
+        } else if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
             Err(format!("it is the same node as {other}, or a copy of its directory"))
         } else if !are_same(founders, &self.founders) {
             Err(format!("its list of peers differs: {}", founders.join(",").escape_debug()))

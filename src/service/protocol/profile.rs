@@ -106,6 +106,9 @@ pub(crate) struct Profile {
     pub(crate) peers: Vec<String>,
     /// Whether its settings forbid founding.
     pub(crate) only_joins: bool,
+    /// The data of a cluster that it has found around its empty directory, which forbids founding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) evidence: Option<Box<str>>,
     pub(crate) now: Millis,
     pub(crate) started_at: Millis,
     /// `None` if it is empty, or an earlier release founded its cluster.

@@ -30,6 +30,7 @@ pub(crate) struct Discovery {
     /// When a check first waited for lookups.
     pub(crate) lookups_began: OnceLock<Instant>,
     only_joins: bool,
+    evidence: Option<Box<str>>,
     started: Instant,
     started_at: Millis,
     known: Mutex<Known>,
@@ -84,6 +85,7 @@ impl Discovery {
             paths: endpoint.own_paths().iter().map(ToString::to_string).collect(),
             lookups_began: OnceLock::new(),
             only_joins: !settings.founding || settings.observer,
+            evidence: opened.evidence.as_deref().map(Box::from),
             started: Instant::now(),
             started_at: wall_millis(time::system_now()),
             known: Mutex::new(known),
@@ -106,6 +108,7 @@ impl Discovery {
             names: known.names.clone(),
             peers: self.peers.clone(),
             only_joins: self.only_joins,
+            evidence: self.evidence.clone(),
             now: self.now(),
             started_at: self.started_at,
             origin: known.origin,

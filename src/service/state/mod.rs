@@ -209,8 +209,8 @@ impl State {
             running.map(|shared| shared.published(|own| own.status.incarnation.bits()));
 
         let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));
-        let standing =
-            view.map_or_else(|| self.empty_standing(profile.only_joins), Standing::Member);
+        let only_joins = profile.only_joins || profile.evidence.is_some();
+        let standing = view.map_or_else(|| self.empty_standing(only_joins), Standing::Member);
         Description {
             process: self.process,
             key: self.key,
@@ -225,7 +225,7 @@ impl State {
         let peers = self.discovery.known().resolved_peers.clone();
         let founders = peers.iter().map(|peer| canonical(peer)).collect();
         let is_settled = self.discovery.known().pending_contacts == 0;
-        // Founders of an earlier release do not know `only_joins`.
+        // Founders of an earlier release know neither `only_joins` nor `evidence`.
         let has_waited = !only_joins && is_settled && self.opened_at.elapsed() >= FOUNDING_DELAY;
         let contact = self.discovery.known().contacts.first().cloned();
         Standing::Empty { founders, has_waited, contact }

@@ -280,12 +280,16 @@ fn j8_node_joins_only_a_cluster_that_fits_its_peers() {
 
 /// **J7** Each record of a name that several nodes share is a peer. Founders have the same names,
 /// number at least `expected_peers`, and all have settings that allow founding.
+/// None has found data of a cluster in or around its directory.
 #[test]
 fn j7_founding_needs_equal_names_enough_peers_and_consent() {
     let mut named = Profile::default();
     named.names.cluster = Some("staging".to_owned());
     let only_joins = Profile { only_joins: true, ..Profile::default() };
-    for (profile, expected) in [(named, "`cluster_name` is"), (only_joins, "forbid founding")] {
+    let found = Profile { evidence: Some("old data".into()), ..Profile::default() };
+    for (profile, expected) in
+        [(named, "`cluster_name` is"), (only_joins, "forbid founding"), (found, "old data")]
+    {
         let third = Description { profile: Some(profile), ..empty(3) };
         let round = round([Some(empty(1)), Some(empty(2)), Some(third)]);
         assert_waits(&settled(&mut planner(1), &round), expected);

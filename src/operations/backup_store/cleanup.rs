@@ -66,7 +66,8 @@ impl Destination {
 
     /// Deletes all but the newest `keep` backups of the cluster that has just completed `latest`,
     /// and the files of those that were interrupted over a day earlier. It also keeps the daily and
-    /// weekly backups of the options that the destination was opened with.
+    /// weekly backups of the options that the destination was opened with, those of `paxosctl
+    /// backup`, and the last before each raise of a level.
     pub async fn prune(&self, latest: &BackupId, keep: usize) -> Result<(), ArchiveError> {
         let inventory = self.inventory(latest.cluster(), Unreadable::Retry).await?;
         let latest = latest.prefix();
@@ -86,7 +87,7 @@ impl Destination {
     pub(crate) async fn delete_expired(&self, inventory: &Inventory) -> Result<(), ArchiveError> {
         // A backup that only a wrong clock puts last must not displace the real newest.
         let now = paxos_env::time::system_now();
-        let newest = inventory.backups.last();
+        let newest = inventory.backups.iter().rfind(|backup| !backup.is_manual);
         if newest.is_some_and(|newest| newest.rank().is_none() && is_in_future(newest.taken, now)) {
             return Ok(());
         }

@@ -8,6 +8,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use super::backend::Object;
 use super::id::{MANIFEST, backup_prefix};
 use super::listing::{Condition, in_order};
+use super::manifest::Levels;
 use super::store::Store;
 use super::{ArchiveError, ListedBackup, Manifest};
 
@@ -93,6 +94,8 @@ impl KnownBackups {
 
         let checked = Manifest::read(store, &backup.prefix).await.and_then(|(_, manifest)| {
             backup.position = manifest.known_position();
+            backup.is_manual = manifest.is_manual;
+            backup.levels = manifest.known_levels();
             backup.taken = manifest.taken().unwrap_or(backup.completed);
             manifest.check_files(store, &backup.prefix, &files)
         });
@@ -123,6 +126,8 @@ fn unread_backup(prefix: &str, files: &[Object]) -> Option<ListedBackup> {
         bytes: files.iter().fold(0, |total, file| file.bytes.saturating_add(total)),
         prefix: prefix.to_owned(),
         position: None,
+        is_manual: false,
+        levels: Levels::default(),
         condition: Condition::Intact,
     })
 }

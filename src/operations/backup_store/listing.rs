@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use super::manifest::Position;
+use super::manifest::{Levels, Position};
 
 /// How far a backup's time may be ahead of this machine's clock before one of them counts as wrong.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
@@ -27,6 +27,8 @@ pub struct ListedBackup {
     /// The start of its keys: `CLUSTER/NAME/`, less what the destination's URL ends in.
     pub(crate) prefix: String,
     pub(super) position: Option<Position>,
+    pub(super) is_manual: bool,
+    pub(super) levels: Levels,
     pub(super) condition: Condition,
 }
 

@@ -1,6 +1,7 @@
 //! The manifest, which completes a backup: a line with a version and a digest, then JSON.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -47,6 +48,40 @@ pub struct Manifest {
     /// When its last file was written, in milliseconds since 1970 by the clock of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_millis: Option<u64>,
+    /// Whether an operator took it, so that retention leaves it alone.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(crate) is_manual: bool,
+    #[serde(default, skip_serializing_if = "Levels::is_empty")]
+    pub(crate) levels: Levels,
+}
+
+/// The levels of a backup's data, each by what it applies to.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Levels(BTreeMap<String, u32>);
+
+impl Levels {
+    pub(crate) fn add_library(&mut self, level: u16) {
+        self.add("library".to_owned(), level.into());
+    }
+
+    /// Adds the machine level of a created group. The highest of each kind counts.
+    pub(crate) fn add_kind(&mut self, kind: &str, level: u32) {
+        self.add(format!("kind {kind}"), level);
+    }
+
+    fn add(&mut self, name: String, level: u32) {
+        let highest = self.0.entry(name).or_default();
+        *highest = level.max(*highest);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a level was raised between this backup and a later one.
+    pub(super) fn is_below(&self, later: &Self) -> bool {
+        self.0.iter().any(|(name, level)| later.0.get(name) > Some(level))
+    }
 }
 
 /// Orders the backups of one cluster without a clock.
@@ -101,6 +136,22 @@ impl Manifest {
             && layout["retired"].as_array().is_some_and(Vec::is_empty);
         let slot = layout["position"].as_u64().filter(|_| is_only_main);
         self.position.clone().or_else(|| Some(Position { slot: slot?, ..Position::default() }))
+    }
+
+    /// Returns its levels, with that of group 0.
+    pub(super) fn known_levels(&self) -> Levels {
+        let mut levels = self.levels.clone();
+        // Release 0.1.8 recorded none for the created groups, so any may have been raised since.
+        if levels.is_empty() {
+            let groups = self.layout["groups"].as_array().into_iter().flatten();
+            for kind in groups.filter_map(|spec| spec["kind"].as_str()) {
+                levels.add_kind(kind, 0);
+            }
+        }
+        if let Some(level) = self.layout["level"].as_u64().and_then(|level| level.try_into().ok()) {
+            levels.add("group 0".to_owned(), level);
+        }
+        levels
     }
 
     pub(super) fn taken(&self) -> Option<SystemTime> {
@@ -161,7 +212,7 @@ impl Manifest {
         format!("{MAGIC} {VERSION} {}\n{body}", hex(digest(&SHA256, body.as_bytes())))
     }
 
-    fn decode(bytes: &[u8], url: &str) -> Result<(BackupId, Self), ArchiveError> {
+    pub(super) fn decode(bytes: &[u8], url: &str) -> Result<(BackupId, Self), ArchiveError> {
         let damaged = |reason: &str| ArchiveError::damaged(url, reason);
         let text = str::from_utf8(bytes).unwrap_or_default();
         let (header, body) = text.split_once('\n').unwrap_or_default();

@@ -43,6 +43,7 @@ pub use self::id::BackupId;
 pub(crate) use self::inventory::{Inventory, Unreadable};
 pub use self::listing::ListedBackup;
 pub(crate) use self::listing::{is_in_future, next_position};
+pub(crate) use self::manifest::Levels;
 pub use self::manifest::{FileEntry, Manifest, Position};
 pub use self::options::{BackupOptions, SecretText};
 #[cfg(feature = "sim")]

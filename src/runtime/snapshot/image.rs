@@ -79,6 +79,13 @@ impl Head {
         out.freeze()
     }
 
+    /// Returns the level that the first bytes of an image name.
+    #[cfg(feature = "service")]
+    pub(crate) fn level_in(start: &[u8]) -> Option<Level> {
+        let mut rest = start.get(MAGIC.len() + size_of_val(&VERSION)..HEAD_LEN)?;
+        Some(Level { library: rest.get_u16_le(), machine: rest.get_u32_le() })
+    }
+
     /// Returns the metadata and the bytes of the snapshot that consists of this head.
     pub(crate) fn to_shallow(&self, meta: SnapshotMeta) -> (SnapshotMeta, Bytes) {
         let bytes = self.encode();

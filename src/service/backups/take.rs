@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use futures::{StreamExt as _, stream};
 use paxos_core::codec::decode_snapshot_meta;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::value::Level;
 use paxos_env::time::system_now;
 use tokio::time::{Instant, sleep};
 
@@ -18,8 +19,9 @@ use super::{Backups, GROUP_ZERO, running_groups, text};
 use crate::operations::backup::file::Encoder;
 use crate::operations::backup::{BackupOrigin, BackupSource, Progress};
 use crate::operations::backup_store::{
-    BackupId, Destination, FileEntry, Manifest, Unreadable, Upload, next_position,
+    BackupId, Destination, FileEntry, Levels, Manifest, Unreadable, Upload, next_position,
 };
+use crate::runtime::snapshot::image::Head;
 use crate::service::groups::{GroupError, Groups};
 use crate::service::protocol::profile::wall_millis;
 
@@ -38,10 +40,18 @@ pub(super) struct Writing {
     pub(super) last_success_began: Option<Instant>,
 }
 
+/// Who has asked for a backup.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Taker {
+    Operator,
+    Schedule,
+}
+
 /// Writes a backup, or nothing. If the future is dropped, files without a manifest may remain.
 pub(crate) async fn take(
     backups: &Backups,
     destination: &Destination,
+    taker: Taker,
     progress: &Progress,
 ) -> Result<BackupId, String> {
     let groups = running_groups(&backups.state)?;
@@ -54,7 +64,7 @@ pub(crate) async fn take(
     let began = Instant::now();
     let destination = &destination.reporting_to(progress);
     backups.writing().prefixes.insert(id.prefix());
-    Box::pin(Job { backups, groups, destination, id: &id, progress }.run()).await?;
+    Box::pin(Job { backups, groups, destination, id: &id, progress }.run(taker)).await?;
 
     if backups.is_configured(destination) {
         backups.writing().last_success_began = Some(began);
@@ -74,8 +84,13 @@ impl CopyError {
     }
 }
 
-/// A group's file, and the last slot in it.
-type Copied = (FileEntry, Slot);
+/// A group's file.
+struct Copied {
+    file: FileEntry,
+    last: Slot,
+    /// `None` if the group has applied nothing.
+    level: Option<Level>,
+}
 
 struct Job<'a> {
     backups: &'a Backups,
@@ -92,7 +107,7 @@ impl Drop for Job<'_> {
 }
 
 impl Job<'_> {
-    async fn run(self) -> Result<(), String> {
+    async fn run(self, taker: Taker) -> Result<(), String> {
         let cluster = self.id.cluster();
         let earlier = self.destination.inventory(cluster, Unreadable::Skip).await.map_err(text)?;
         let position = next_position(&earlier.backups, self.claim_slot().await.number());
@@ -104,7 +119,8 @@ impl Job<'_> {
             tracing::debug!(%error, "cannot delete the files of a failed backup");
         }
 
-        let manifest = Manifest { position: Some(position), ..written? };
+        let is_manual = taker == Taker::Operator;
+        let manifest = Manifest { position: Some(position), is_manual, ..written? };
         self.backups.check_volume(self.destination, cluster).await?;
         self.destination.commit(self.id, &manifest).await.map_err(text)?;
         // Records the directory if the manifest was its first file.
@@ -130,22 +146,26 @@ impl Job<'_> {
             ..Layout::default()
         };
         let mut files = Vec::new();
+        let mut levels = Levels::default();
 
         // The main group goes first, so that the backup has every group that it refers to.
         if layout.has_main {
             self.progress.set_step("copying the main group");
-            let (file, last) = self.copy(GROUP_ZERO).await?.expect("group 0 is never retired");
+            let Copied { file, last, .. } =
+                self.copy(GROUP_ZERO).await?.expect("group 0 is never retired");
             layout.position = last.number();
             files.push(file);
         }
         if layout.has_dump {
             files.push(self.write_dump().await?);
         } else {
-            files.extend(self.copy_created(&mut layout).await?);
+            files.extend(self.copy_created(&mut layout, &mut levels).await?);
         }
 
         let now_millis = u64::try_from(wall_millis(system_now())).unwrap_or(0);
-        layout.level = self.groups.hosts.level().machine;
+        let level = self.groups.hosts.level();
+        layout.level = level.machine;
+        levels.add_library(level.library);
         if !layout.is_only_main() {
             layout.position = now_millis;
         }
@@ -165,6 +185,8 @@ impl Job<'_> {
             lineage: serde_json::to_value(lineage).map_err(text)?,
             position: None,
             taken_millis: Some(now_millis),
+            is_manual: false,
+            levels,
         })
     }
 
@@ -192,8 +214,12 @@ impl Job<'_> {
         upload.finish().await.map_err(text)
     }
 
-    /// Copies the groups of the catalog, and adds them to `layout`.
-    async fn copy_created(&self, layout: &mut Layout) -> Result<Vec<FileEntry>, String> {
+    /// Copies the groups of the catalog, and adds them to `layout` and `levels`.
+    async fn copy_created(
+        &self,
+        layout: &mut Layout,
+        levels: &mut Levels,
+    ) -> Result<Vec<FileEntry>, String> {
         self.groups.refresh().await.map_err(text)?;
         let specs = {
             let catalog = self.groups.catalog();
@@ -209,7 +235,10 @@ impl Job<'_> {
         loop {
             self.progress.set_step(format!("{} of {total} groups are copied", files.len()));
             let Some((outcome, spec)) = copies.next().await else { return Ok(files) };
-            if let Some((file, _)) = outcome? {
+            if let Some(Copied { file, level, .. }) = outcome? {
+                if let Some(level) = level {
+                    levels.add_kind(&spec.kind, level.machine);
+                }
                 files.push(file);
                 layout.groups.push(spec);
             } else if self.count_ids() > ids_before {
@@ -276,6 +305,7 @@ impl Job<'_> {
         let mut upload =
             self.create(&group_file(group), bytes).await.map_err(CopyError::Destination)?;
 
+        let mut level = None;
         if let Some(meta) = &meta {
             encoder.snapshot_meta(meta);
             loop {
@@ -284,6 +314,7 @@ impl Job<'_> {
                 if piece.is_empty() {
                     break;
                 }
+                level = level.or_else(|| Head::level_in(&piece));
                 encoder.image(&piece);
                 upload.write(&encoder.take()).await.map_err(CopyError::destination)?;
             }
@@ -292,6 +323,6 @@ impl Job<'_> {
         encoder.end();
         upload.write(&encoder.take()).await.map_err(CopyError::destination)?;
         let file = upload.finish().await.map_err(CopyError::destination)?;
-        Ok((file, meta.map_or(Slot::ZERO, |meta| meta.slot)))
+        Ok(Copied { file, last: meta.map_or(Slot::ZERO, |meta| meta.slot), level })
     }
 }

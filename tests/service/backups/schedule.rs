@@ -5,9 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use paxos::archive::{
-    BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, StoredBackup,
+    BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, Position, SimBucket,
+    StoredBackup,
 };
-use paxos::{GroupId, HostService, Kinds, Opener};
+use paxos::{App, Context, GroupId, HostService, Kinds, Opener, Settings};
+use serde::{Deserialize, Serialize};
 use testkit::eventually;
 
 use super::destinations::upload;
@@ -36,6 +38,18 @@ fn warns(host: &HostService, text: &str) -> bool {
     problems.iter().any(|problem| format!("{}: {problem}", problem.name).contains(text))
 }
 
+/// Adds a backup as the schedule would, later than the host's own and than `after`.
+async fn add_scheduled(host: &HostService, bucket: &SimBucket, after: Option<&BackupId>) {
+    let mut position = Position::default();
+    position.slot = 1000 + bucket.completed().len() as u64;
+    position.after.extend(after.map(|id| id.to_string().split_once('/').unwrap().1.to_owned()));
+
+    let id = BackupId::new(host.host().unwrap().cluster());
+    let mut manifest = upload(&open(bucket), &id, b"rows").await;
+    manifest.position = Some(position);
+    open(bucket).commit(&id, &manifest).await.unwrap();
+}
+
 #[tokio::test]
 async fn full_bucket_is_cleaned_up_before_any_backup_succeeds() {
     let dir = tempfile::tempdir().unwrap();
@@ -62,6 +76,82 @@ async fn full_bucket_is_cleaned_up_before_any_backup_succeeds() {
     bucket.heal();
     until("a backup", || bucket.completed().len() > before && !warns(&host, "backup")).await;
     bucket.check_safety().unwrap();
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_that_an_operator_took_outlasts_the_scheduled_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    let host = start(dir.path(), bucket.url(), |backup| backup.keep = 1).await;
+    let printed = Operator(dir.path()).prints("backup 1", "sim://").await;
+
+    let count = bucket.completed().len();
+    let later =
+        eventually("a later backup", async || bucket.completed().get(count + 1).cloned()).await;
+    until("its deletion", || !bucket.backups().contains(&later)).await;
+
+    let url = printed.lines().find(|line| line.starts_with("sim://")).unwrap();
+    StoredBackup::find(url, &BackupOptions::default()).await.unwrap();
+    bucket.check_safety().unwrap();
+    host.shutdown().await.unwrap();
+}
+
+/// A state whose release supports the given level.
+#[derive(Deserialize, Serialize)]
+struct Release<const LEVEL: u32>(u64);
+
+impl<const LEVEL: u32> App for Release<LEVEL> {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, amount: u64) {
+        self.0 += amount;
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+}
+
+/// Runs a release until it has written at its level, and two later backups are complete.
+async fn run_release<const LEVEL: u32>(settings: &Settings, bucket: &SimBucket) -> HostService {
+    let kinds = Kinds::new().app("release", |_| Release::<LEVEL>(0));
+    let host = Opener::new(settings.clone()).kinds(kinds).host().await.unwrap();
+    let group = GroupId::new(1);
+    let write = async || {
+        host.create(group, "release").await.ok()?;
+        host.app::<Release<LEVEL>>(group).await.ok()?.execute(1).await.ok()?;
+        let mut statuses = host.host()?.status().into_iter();
+        let status = statuses.find(|status| status.group == group)?.node?;
+        (status.level.machine == LEVEL).then_some(())
+    };
+    eventually("a write", write).await;
+
+    let count = bucket.completed().len();
+    until("two backups", || bucket.completed().len() >= count + 2).await;
+    host
+}
+
+#[tokio::test]
+async fn last_backup_before_a_group_raises_its_level_is_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    let mut settings = hosts::settings(dir.path(), 1, 1).remove(0);
+    settings.backup.url = Some(bucket.url());
+    settings.backup.interval = Some(OFTEN);
+    settings.backup.keep = 1;
+    settings.auto_raise = true;
+    run_release::<0>(&settings, &bucket).await.shutdown().await.unwrap();
+    let last_of_old_release = bucket.completed().len() - 1;
+
+    let host = run_release::<1>(&settings, &bucket).await;
+    let raised = bucket.completed().pop().unwrap();
+    until("its deletion", || !bucket.backups().contains(&raised)).await;
+
+    let completed = bucket.completed();
+    let mut before = completed[last_of_old_release..].iter().take_while(|name| **name != raised);
+    assert!(before.any(|name| bucket.backups().contains(name)));
     host.shutdown().await.unwrap();
 }
 
@@ -107,7 +197,6 @@ async fn silent_damage_is_reported_until_a_later_backup_is_read_back() {
 #[tokio::test]
 async fn backups_that_cannot_be_read_back_do_not_displace_the_last_readable_one() {
     let dir = tempfile::tempdir().unwrap();
-    let operator = Operator(dir.path());
     let bucket = bucket();
     let host = start(dir.path(), bucket.url(), |backup| {
         backup.interval = BackupOptions::default().interval;
@@ -117,14 +206,13 @@ async fn backups_that_cannot_be_read_back_do_not_displace_the_last_readable_one(
     .await;
     let readable = eventually("a backup", async || bucket.backups().pop()).await;
 
-    bucket.inject(BucketFault::new(FaultEffect::Refuse).on(BucketRequest::Read).key("/1.backup"));
-    hosts::create(&host, 1..=1, "counter").await;
-    operator.prints("backup 1", "sim://").await;
+    bucket.inject(BucketFault::new(FaultEffect::Refuse).on(BucketRequest::Read).key("/data"));
+    add_scheduled(&host, &bucket, None).await;
     until("the warning", || warns(&host, "backup_unverified")).await;
     let unreadable = bucket.completed().pop().unwrap();
 
     for _ in 0..2 {
-        operator.prints("backup 1", "sim://").await;
+        add_scheduled(&host, &bucket, None).await;
     }
     until("a deletion", || !bucket.backups().contains(&unreadable)).await;
     assert!(bucket.backups().contains(&readable));
@@ -157,7 +245,7 @@ async fn future_backup_without_a_position_does_not_displace_the_real_newest() {
     }
     assert!(bucket.backups().contains(&real));
 
-    Operator(dir.path()).prints("backup 1", "sim://").await;
+    add_scheduled(&host, &bucket, Some(&misdated)).await;
     until("the deletions", || bucket.backups().len() == 1).await;
     assert_eq!(bucket.backups().pop(), bucket.completed().pop());
     host.shutdown().await.unwrap();

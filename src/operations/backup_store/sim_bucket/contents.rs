@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
+use crate::operations::backup_store::Manifest;
 use crate::operations::backup_store::backend::PartialUpload;
 use crate::operations::backup_store::id::MANIFEST;
 
@@ -81,6 +82,11 @@ impl Contents {
             .filter(|folder| self.objects.contains_key(&format!("{folder}{MANIFEST}")))
     }
 
+    pub(super) fn manifest(&self, folder: &str) -> Option<Manifest> {
+        let bytes = self.object(&format!("{folder}{MANIFEST}")).ok()?;
+        Manifest::decode(bytes, folder).ok().map(|(_, manifest)| manifest)
+    }
+
     fn has_whole_backup(&self, cluster_folder: &str) -> bool {
         self.backups()
             .any(|folder| parent(folder) == cluster_folder && !self.broken.contains(folder))
@@ -89,6 +95,7 @@ impl Contents {
     pub(super) fn delete(&mut self, key: &str) {
         let folder = parent(key);
         let had_backup = self.has_whole_backup(parent(folder));
+        let is_manual = self.manifest(folder).is_some_and(|manifest| manifest.is_manual);
         let Some(object) = self.objects.remove(key) else { return };
         if !key.ends_with(MANIFEST) {
             self.broken.insert(folder.to_owned());
@@ -96,6 +103,8 @@ impl Contents {
 
         let violation = if object.is_foreign {
             Some("it is another program's object")
+        } else if is_manual {
+            Some("it is part of a backup that an operator took")
         } else if had_backup && !self.has_whole_backup(parent(folder)) {
             Some("it is part of its cluster's last complete backup")
         } else {

@@ -167,7 +167,8 @@ impl SimBucket {
         self.state().contents.deletions.clone()
     }
 
-    /// Checks that no client has deleted a cluster's last complete backup, or a foreign object.
+    /// Checks that no client has deleted a cluster's last complete backup, one that an operator
+    /// took, or a foreign object.
     pub fn check_safety(&self) -> Result<(), String> {
         for Deletion { key, violation } in &self.state().contents.deletions {
             if let Some(violation) = violation {
@@ -179,6 +180,7 @@ impl SimBucket {
 
     /// Checks that a cluster has 1 to `keep` backups beside each other, and no other files or uploads
     /// there. It looks at the destination of the newest, and ignores backups that began after that.
+    /// Those that an operator took do not count, nor does the last before each raise of a level.
     pub fn check_tidy(&self, cluster: ClusterId, keep: usize) -> Result<(), String> {
         let contents = &self.state().contents;
         let own = contents.backups().filter(|folder| folder.contains(&cluster.to_string()));
@@ -186,8 +188,17 @@ impl SimBucket {
         let home = parent(newest);
 
         let kept: Vec<_> = contents.backups().filter(|folder| parent(folder) == home).collect();
-        if kept.len() > keep {
-            return Err(format!("{home} holds {} backups instead of {keep}", kept.len()));
+        let manifests = kept.iter().map(|folder| contents.manifest(folder).unwrap_or_default());
+        let mut scheduled: Vec<_> = manifests.filter(|manifest| !manifest.is_manual).collect();
+        // Two leaders may complete their backups out of order.
+        scheduled
+            .sort_by_key(|manifest| manifest.position.as_ref().map(|at| (at.slot, at.sequence)));
+        let before_raise = scheduled
+            .windows(2)
+            .filter(|pair| pair[0].known_levels().is_below(&pair[1].known_levels()));
+        let count = scheduled.len() - before_raise.count();
+        if count > keep {
+            return Err(format!("{home} holds {count} backups instead of {keep}"));
         }
 
         let files = contents.objects.iter().filter(|(key, object)| {

@@ -17,7 +17,7 @@ use crate::base::problem::Problem;
 use crate::operations::backup::Progress;
 use crate::operations::backup_store::{ListedBackup, Unreadable, is_in_future};
 use crate::service::backups::meters::unix_seconds;
-use crate::service::backups::take::take;
+use crate::service::backups::take::{Taker, take};
 use crate::service::backups::text;
 
 const SLOW: &str = "backup_slow";
@@ -90,7 +90,7 @@ impl<'a> Taking<'a> {
             return Ok(());
         }
 
-        let taken = take(backups, destination, progress).await;
+        let taken = take(backups, destination, Taker::Schedule, progress).await;
         self.schedule.changed.notify_one();
         let url = destination.url_of(&taken?);
         tracing::info!(url, "a scheduled backup is complete");

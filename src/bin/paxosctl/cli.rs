@@ -74,7 +74,7 @@ paxosctl trim --slot 120000 /var/lib/kv
 paxosctl backup /var/lib/kv /mnt/backups
 paxosctl backup /var/lib/kv s3://backups/kv
 paxosctl export /var/lib/kv monday.backup
-paxosctl export kv-data/1/data monday.backup
+paxosctl export --as-is kv-data/1/data monday.backup
 paxosctl log inspect /var/lib/kv
 paxosctl log inspect --json kv-data/1/data
 paxosctl log show --slot 2207 /var/lib/kv
@@ -291,7 +291,10 @@ mod tests {
 
         let slot = Some(Slot::new(7));
         assert_eq!(verb("trim --slot 7 x"), Verb::Trim { slot, target: one(15) });
-        assert_eq!(verb("export x f"), Verb::Export { target: one(600), file: "f".into() });
+        assert_eq!(
+            verb("export x f"),
+            Verb::Export { target: one(600), file: "f".into(), as_is: false }
+        );
 
         let dir = || Directory { dir: "x".into(), json: false };
         assert_eq!(verb("log inspect x"), Verb::Log(LogVerb::Inspect(dir())));

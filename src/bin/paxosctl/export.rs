@@ -22,16 +22,16 @@ const TEMPORARY_PREFIX: &str = ".paxosctl-export-";
 /// The time without a write after which such a file is a leftover of an interrupted export.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
+pub(crate) fn run(target: &OneNode, file: &str, as_is: bool) -> Result<(), Failure> {
     if nodes::as_address(Path::new(&target.node)).is_some() {
         let reason = "export works only on the node's own machine: from here, use paxosctl backup";
         return Err(Failure::Failed(reason.to_owned()));
     }
     if file == "-" {
-        return to_standard_output(target);
+        return to_standard_output(target, as_is);
     }
 
-    let report = to_file(target, file)?;
+    let report = to_file(target, file, as_is)?;
     if target.json {
         print_line(json!(report));
         return Ok(());
@@ -49,10 +49,10 @@ pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
+fn to_file(target: &OneNode, file: &str, as_is: bool) -> Result<ExportReport, Failure> {
     let node = &target.node;
     let exported =
-        nodes::one("export", node).and_then(|socket| export_running(target, &socket, file));
+        nodes::one("export", node).and_then(|socket| export_running(target, &socket, file, as_is));
 
     let Err(Failure::NoAnswer(why)) = exported else { return exported };
 
@@ -70,7 +70,9 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     }
 
     let began = Instant::now();
-    match export.write(Path::new(file)) {
+    let path = Path::new(file);
+    let written = if as_is { export.write_as_is(path) } else { export.write(path) };
+    match written {
         Ok(info) => Ok(ExportReport::of(file, &info, began.elapsed())),
         Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {
             Err(Failure::NoAnswer(format!("{why}; the node is running")))
@@ -79,7 +81,12 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     }
 }
 
-fn export_running(target: &OneNode, socket: &Path, file: &str) -> Result<ExportReport, Failure> {
+fn export_running(
+    target: &OneNode,
+    socket: &Path,
+    file: &str,
+    as_is: bool,
+) -> Result<ExportReport, Failure> {
     let file = absolute(file)?;
     let path = Path::new(&file);
     let failed = |error: BackupError| Failure::Failed(error.to_string());
@@ -87,10 +94,13 @@ fn export_running(target: &OneNode, socket: &Path, file: &str) -> Result<ExportR
         return Err(failed(BackupError::Exists { path: path.to_owned() }));
     }
 
-    let request = in_group(target.group, Request::ExportStream);
+    let request = if as_is { Request::ExportAsIs } else { Request::ExportStream };
+    let request = in_group(target.group, request);
     let (snapshot, input) = match ask::open_stream(socket, &request, target.timeout)? {
         Some((Answer::Exporting(snapshot), input)) => (snapshot, input),
         Some(_) => return Err(ask::unexpected(socket).into()),
+        // A node of release 0.1.8 exports its state as it is without being asked.
+        None if as_is => return export_running(target, socket, &file, false),
         None => return export_by_node(target, socket, &file),
     };
 
@@ -138,7 +148,7 @@ fn give_to_owner_of(reference: &Path, file: &Path) {
 }
 
 /// Exports to a temporary file and copies that, so that a slow reader does not hold up the node.
-fn to_standard_output(target: &OneNode) -> Result<(), Failure> {
+fn to_standard_output(target: &OneNode, as_is: bool) -> Result<(), Failure> {
     if target.json || io::stdout().is_terminal() {
         let why = "`-` writes a binary backup to standard output: redirect it, and omit --json";
         return Err(Failure::Usage(why.to_owned()));
@@ -150,7 +160,7 @@ fn to_standard_output(target: &OneNode) -> Result<(), Failure> {
     remove_abandoned(dir);
     let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let path = dir.join(format!("{TEMPORARY_PREFIX}{}-{nanos}", std::process::id()));
-    to_file(target, &path.to_string_lossy())?;
+    to_file(target, &path.to_string_lossy(), as_is)?;
 
     let file = File::open(&path);
     let removed = fs::remove_file(&path);

@@ -121,7 +121,7 @@ fn run() -> Result<(), Failure> {
         Verb::AllowCopy(target) => allow_copy::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Backup { target, url } => backup::run(&target.choose()?, url),
-        Verb::Export { target, file } => export::run(&target, &file),
+        Verb::Export { target, file, as_is } => export::run(&target, &file, as_is),
         #[cfg(feature = "service")]
         Verb::Dump { source, group } => dump::run(&source, group),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),

@@ -346,7 +346,7 @@ pub(crate) fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<S
     if report.connectivity == Connectivity::Partial {
         let remedy = match group.map(GroupId::number) {
             None | Some(0) => "see paxosctl recover --help".to_owned(),
-            Some(group) => format!("save its state with paxosctl export --group {group}"),
+            Some(group) => format!("save its state with paxosctl export --as-is --group {group}"),
         };
         notes.push(format!(
             "! {id} cannot reach a quorum: check the other voters and the network; if a majority is \

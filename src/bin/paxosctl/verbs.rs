@@ -376,16 +376,18 @@ pub(crate) enum Verb {
 
     /// Write one group of a running or stopped node to a file
     ///
-    /// A running node takes a snapshot of everything it has applied, and this command writes the file.
-    /// If NODE is a stopped replica's directory, the backup holds its newest snapshot and all
-    /// committed slots after it. Only the file's owner can read it. To restore it, run
-    /// `paxosctl restore`, or `kv init NEW --replicas 3 --from FILE`.
+    /// The file has every write that was acknowledged before the command. So the node must be
+    /// running and have a quorum, unless it is the only voter. Only the file's owner can read it.
+    /// To restore it, run `paxosctl restore`, or `kv init NEW --replicas 3 --from FILE`.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
     Export {
         #[command(flatten)]
         target: OneNode,
         /// The backup file, which must not exist, or - for standard output
         file: String,
+        /// Take this replica's state as it is, although it may lack acknowledged writes
+        #[arg(long)]
+        as_is: bool,
     },
 
     /// Print the state of a stopped node or a backup as JSON

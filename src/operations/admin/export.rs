@@ -2,14 +2,14 @@
 
 use futures::StreamExt as _;
 
-use crate::low_level::node::{NodeIdentity, control};
+use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::file::Encoder;
-use crate::operations::backup::{BackupOrigin, BackupSource};
+use crate::operations::backup::live::{self, Barrier};
+use crate::operations::backup::{BackupError, BackupOrigin, BackupSource};
 use crate::runtime::mailbox::OpenSnapshot;
 use crate::runtime::shared::Shared;
 use crate::runtime::snapshot::image::{self, ReadMode};
 use crate::runtime::snapshot::status::SnapshotInfo;
-use crate::types::error::MakeSnapshotError;
 use crate::types::machine::SnapshotStream;
 
 pub(crate) struct ExportStream {
@@ -20,12 +20,13 @@ pub(crate) struct ExportStream {
 }
 
 impl ExportStream {
-    /// Takes a snapshot of everything that the node knows to be committed.
+    /// Takes a snapshot, once the node has passed `barrier` if there is one.
     pub(super) async fn open(
         shared: &Shared,
         identity: NodeIdentity,
-    ) -> Result<Self, MakeSnapshotError> {
-        let OpenSnapshot { meta, reader } = control::open_image(shared).await?;
+        barrier: Option<&Barrier>,
+    ) -> Result<Self, BackupError> {
+        let OpenSnapshot { meta, reader } = live::open_image(shared, barrier).await?;
         let NodeIdentity { cluster, group, replica } = identity;
         let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
         let mut encoder = Encoder::new(origin, shared.application.get().map(String::as_str));

@@ -34,7 +34,8 @@ use crate::operations::admin::report::{
 };
 use crate::operations::admin::trial;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode, Request};
-use crate::operations::backup::{BackupError, Progress, live};
+use crate::operations::backup::live::{self, Barrier};
+use crate::operations::backup::{BackupError, Progress};
 use crate::runtime::shared::Shared;
 use crate::runtime::status::{Changed, Leadership};
 use crate::types::error::{
@@ -116,6 +117,7 @@ pub(crate) struct Handler {
     identity: NodeIdentity,
     shared: Arc<Shared>,
     raise: Raise,
+    barrier: Barrier,
     forward: Option<Box<dyn Forward>>,
 }
 
@@ -152,7 +154,13 @@ impl Handler {
             let client = client.clone();
             async move { client.raise(level).await }.boxed()
         };
-        Self { identity: node.identity, shared: node.shared(), raise: Box::new(raise), forward }
+        Self {
+            identity: node.identity,
+            shared: node.shared(),
+            raise: Box::new(raise),
+            barrier: node.export_barrier(),
+            forward,
+        }
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
@@ -200,15 +208,14 @@ impl Handler {
                 let started = groups.host().started().into_iter();
                 copies::allow(self.identity.replica, started.map(|(_, shared)| shared).collect())
             }
-            (Request::Export { .. } | Request::ExportStream, Some(groups))
-                if !groups.has_only_main_group() =>
-            {
-                error_answer(
-                    false,
-                    &"a file holds one group, and this cluster has several: use `paxosctl backup`, \
+            (
+                Request::Export { .. } | Request::ExportStream | Request::ExportAsIs,
+                Some(groups),
+            ) if !groups.has_only_main_group() => error_answer(
+                false,
+                &"a file holds one group, and this cluster has several: use `paxosctl backup`, \
                       or name one with --group",
-                )
-            }
+            ),
             (request, _) => return Routed::Node(request, None),
         })
     }
@@ -270,7 +277,7 @@ impl Handler {
                 copies::allow(self.identity.replica, vec![Arc::clone(&self.shared)])
             }
             Request::Export { file } => self.export(&file).await,
-            Request::ExportStream | Request::TryMigrations => {
+            Request::ExportStream | Request::ExportAsIs | Request::TryMigrations => {
                 error_answer(false, &"this request needs a connection")
             }
             Request::Change(change) => self.change(change).await,
@@ -395,19 +402,18 @@ impl Handler {
         }
     }
 
-    /// Returns the answer to [`Request::ExportStream`], and the bytes that follow it.
-    pub(crate) async fn export_stream(&self) -> (Answer, Option<ExportStream>) {
+    /// Returns the answer to [`Request::ExportStream`] or [`Request::ExportAsIs`], and the bytes
+    /// that follow it.
+    pub(crate) async fn export_stream(&self, request: &Request) -> (Answer, Option<ExportStream>) {
         let started = self.now();
-        match ExportStream::open(&self.shared, self.identity).await {
+        let barrier = (*request != Request::ExportAsIs).then_some(&self.barrier);
+        match ExportStream::open(&self.shared, self.identity, barrier).await {
             Ok(stream) => {
                 let took = self.now().since(started);
                 let report = SnapshotReport::of(self.identity.replica, &stream.snapshot, took);
                 (Answer::Exporting(report), Some(stream))
             }
-            Err(error) => {
-                let stopped = matches!(error, MakeSnapshotError::Stopped);
-                (error_answer(stopped, &BackupError::Snapshot(error)), None)
-            }
+            Err(error) => (export_failure(&error), None),
         }
     }
 
@@ -418,12 +424,9 @@ impl Handler {
             return error_answer(false, &format!("{file} is not an absolute path"));
         }
 
-        match live::export(&self.shared, self.identity, path).await {
+        match live::export(&self.shared, self.identity, Some(&self.barrier), path).await {
             Ok(info) => Answer::Exported(ExportReport::of(file, &info, self.now().since(started))),
-            Err(error) => {
-                let stopped = matches!(error, BackupError::Snapshot(MakeSnapshotError::Stopped));
-                error_answer(stopped, &error)
-            }
+            Err(error) => export_failure(&error),
         }
     }
 }
@@ -454,6 +457,10 @@ fn moved_hosts(change: ChangeRequest) -> Option<(Option<ReplicaId>, Option<Repli
         | ChangeRequest::Set { .. } => return None,
     };
     (addresses.is_empty() && keys.is_empty()).then_some((from, Some(to)))
+}
+
+fn export_failure(error: &BackupError) -> Answer {
+    error_answer(matches!(error, BackupError::Snapshot(MakeSnapshotError::Stopped)), error)
 }
 
 /// Builds the answer for a failed request.

@@ -5,6 +5,7 @@ use std::path::Path;
 use paxos_core::ids::GroupId;
 
 use crate::operations::admin::directory::{has_several_groups, node_record};
+use crate::operations::backup::stopped::{self, Writes};
 use crate::operations::backup::{self, BackupError, BackupInfo, Recovery, RecoveryError, Survey};
 
 /// The way in which a stopped node's directory is recovered.
@@ -72,8 +73,17 @@ impl<'a> OfflineExport<'a> {
     ///
     /// As [`backup::export_stopped_group`].
     pub fn write(&self, file: &Path) -> Result<BackupInfo, BackupError> {
+        self.write_with(Writes::Acknowledged, file)
+    }
+
+    /// Like [`OfflineExport::write`], for any replica. The file may lack acknowledged writes.
+    pub fn write_as_is(&self, file: &Path) -> Result<BackupInfo, BackupError> {
+        self.write_with(Writes::AsIs, file)
+    }
+
+    fn write_with(&self, writes: Writes, file: &Path) -> Result<BackupInfo, BackupError> {
         let record = node_record(self.dir);
         let application = record["names"]["application"].as_str();
-        backup::export_stopped_group(self.dir, self.group, application, file)
+        stopped::export(self.dir, self.group, application, writes, file)
     }
 }

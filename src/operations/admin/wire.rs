@@ -65,7 +65,7 @@ pub enum Request {
     KeepState,
     /// Lets the peers that wait for a copy of this node's state overwrite their own.
     AllowCopy,
-    /// Writes a backup.
+    /// Writes a backup with every write that was acknowledged before the request.
     Export {
         /// The absolute path of a new file, as seen by the node's process.
         file: String,
@@ -118,12 +118,14 @@ pub enum Request {
     Survey,
     /// Runs the pending migrations on a copy of the node's rows, and changes nothing.
     TryMigrations,
+    /// Like [`Request::ExportStream`], for the replica's state as it is. It needs no quorum.
+    ExportAsIs,
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 25] = [
+const VERBS: [(&str, ParseArguments); 26] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -147,6 +149,7 @@ const VERBS: [(&str, ParseArguments); 25] = [
         Ok(Request::Export { file })
     }),
     ("export-stream", |rest| no_arguments(rest, Request::ExportStream)),
+    ("export-as-is", |rest| no_arguments(rest, Request::ExportAsIs)),
     ("backup", |rest| {
         let BackupArguments { url } = arguments(rest)?;
         Ok(Request::Backup { url })
@@ -296,6 +299,7 @@ impl Request {
             | Self::AllowCopy
             | Self::TryMigrations
             | Self::ExportStream
+            | Self::ExportAsIs
             | Self::Groups
             | Self::Drain
             | Self::Undrain
@@ -320,6 +324,7 @@ impl Request {
             Self::AllowCopy => "allow-copy",
             Self::Export { .. } => "export",
             Self::ExportStream => "export-stream",
+            Self::ExportAsIs => "export-as-is",
             Self::Backup { .. } => "backup",
             Self::RecoverGroups(_) => "recover-groups",
             Self::Supersede { .. } => "supersede",
@@ -579,6 +584,7 @@ mod tests {
             Request::KeepState,
             Request::AllowCopy,
             Request::ExportStream,
+            Request::ExportAsIs,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },
             Request::Export { file: "/a \"b\"\n/c".to_owned() },

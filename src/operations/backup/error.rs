@@ -8,7 +8,7 @@ use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::port::StorageError;
 
 use crate::operations::backup::info::{UNNAMED_VERSION, VERSION};
-use crate::types::error::MakeSnapshotError;
+use crate::types::error::{ClientError, MakeSnapshotError};
 
 /// An error writing, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
@@ -66,9 +66,21 @@ pub enum BackupError {
     /// A stopped replica's state is in files that only the application can read.
     #[error(
         "the state of {0} is in the application's own files, so a stopped replica cannot be \
-         exported: start the node and export then, which needs no quorum"
+         exported: start the node and export then. With --as-is, that needs no quorum"
     )]
     StateOnDisk(GroupId),
+    /// A running node could not confirm that it has every acknowledged write.
+    #[error(
+        "this replica may lack acknowledged writes: {0}. Export a node that is ready, or take this \
+         state as it is, with `paxosctl export --as-is` or `Node::export_as_is`"
+    )]
+    Unconfirmed(#[source] ClientError),
+    /// A stopped replica's log does not show that it has every acknowledged write.
+    #[error(
+        "this stopped replica may lack acknowledged writes. Export a node that is ready, or take \
+         this state as it is, with `paxosctl export --as-is` or `OfflineExport::write_as_is`"
+    )]
+    MayBeBehind,
     /// A survivor's on-disk state is missing, marked as damaged, or another replica's.
     #[error(
         "the state machine's files in {dir} are missing or damaged, or half copied: use another \
@@ -90,9 +102,10 @@ pub enum BackupError {
 
 impl BackupError {
     /// Returns whether the same call may succeed later without an operator's help, which is so only
-    /// if the node failed to take a snapshot.
+    /// if the node failed to take a snapshot, or to confirm that it is current.
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Snapshot(error) if error.is_retryable())
+            || matches!(self, Self::Unconfirmed(error) if error.is_retryable())
     }
 }
 

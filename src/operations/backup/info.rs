@@ -19,7 +19,7 @@ pub(crate) const PIECE_BYTES: usize = 256 << 10;
 pub enum BackupSource {
     /// A running node: a snapshot of its state machine.
     Running,
-    /// The directory of a stopped replica: its newest snapshot, and the committed slots after it.
+    /// The directory of a stopped replica: its newest snapshot, and the slots after it.
     Stopped,
 }
 

@@ -36,7 +36,7 @@ use crate::operations::backup::error::{BackupError, failed};
 use crate::operations::backup::in_place;
 use crate::operations::backup::state_damage::StateDamage;
 use crate::operations::backup::state_files::{self, StoredState};
-use crate::operations::backup::stopped::{Extent, copy_directory};
+use crate::operations::backup::stopped::copy_directory;
 use crate::runtime::snapshot::status::SnapshotInfo;
 
 /// An error recovering a directory.
@@ -435,7 +435,7 @@ impl Survey {
         self.recover_with(options, |survey, wal, format| {
             survey.state.copy_to(&survey.home, NodeIdentity::of(format), &[])?;
             found(wal, survey.found.cluster, |sink| {
-                copy_directory(&mut survey.inspection, &survey.recovered, Extent::Survivor, sink)
+                copy_directory(&mut survey.inspection, &survey.recovered, sink)
             })
         })
     }

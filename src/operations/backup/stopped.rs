@@ -7,8 +7,10 @@ use std::path::Path;
 use bytes::Bytes;
 use paxos_core::bootstrap::{known_prefix, salvage};
 use paxos_core::ids::{GroupId, Slot};
+use paxos_core::membership::Membership;
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::value::Value;
 use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
@@ -62,28 +64,27 @@ impl StoppedLog for Inspection {
     }
 }
 
-/// The slots to copy from a directory.
+/// Which writes the export of a stopped replica must hold.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Extent {
-    /// Only those known to be committed.
-    Committed,
-    /// Also those that may have been acknowledged to clients (rule B6).
-    Survivor,
+pub(crate) enum Writes {
+    Acknowledged,
+    /// Whichever the replica has.
+    AsIs,
 }
 
-/// Backs up a stopped replica: its newest snapshot and all later slots that it knows to be
-/// committed.
+/// Backs up a stopped replica that took part in every write, such as a cluster's only voter. The
+/// file has its newest snapshot and all later slots.
 ///
 /// Blocks on disk I/O. The directory is locked during the call and is not modified. If root calls
 /// this, the file belongs to the owner of the directory that it is written to.
 ///
-/// The backup of a lagging replica lacks the latest writes. If only such replicas survive, see
-/// [`super::survey`].
+/// Any other replica may lack acknowledged writes. To save its state anyway, call
+/// [`crate::operations::admin::OfflineExport::write_as_is`], or see [`super::survey`].
 ///
 /// # Errors
 ///
-/// Fails if the directory is in use, damaged or has nothing committed, if its state machine is on
-/// disk, or if `file` exists or cannot be written.
+/// Fails if the replica may lack acknowledged writes, if the directory is in use, damaged or empty,
+/// if its state machine is on disk, or if `file` exists or cannot be written.
 pub fn export_stopped(
     dir: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -102,6 +103,16 @@ pub fn export_stopped_group(
     application: Option<&str>,
     file: &Path,
 ) -> Result<BackupInfo, BackupError> {
+    export(dir, group, application, Writes::Acknowledged, file)
+}
+
+pub(crate) fn export(
+    dir: &Path,
+    group: Option<GroupId>,
+    application: Option<&str>,
+    required: Writes,
+    file: &Path,
+) -> Result<BackupInfo, BackupError> {
     let mut inspection = Inspection::open(dir)?;
     if let Some(group) = group
         && !inspection.turn_to(group)
@@ -111,7 +122,12 @@ pub fn export_stopped_group(
     }
 
     let recovered = inspection.recovered()?;
-    if known_prefix(&recovered) == Slot::ZERO {
+    // A peer refuses a directory that is an old copy.
+    let is_current = inspection.refused().is_none() && has_every_chosen_value(&recovered);
+    if required == Writes::Acknowledged && !is_current {
+        return Err(BackupError::MayBeBehind);
+    }
+    if known_prefix(&recovered) == Slot::ZERO && salvage(&recovered).is_empty() {
         return Err(BackupError::Snapshot(MakeSnapshotError::Nothing));
     }
 
@@ -123,15 +139,39 @@ pub fn export_stopped_group(
     let mut writer = Writer::create(file, origin, application)?;
     let unfinished = writer.unfinished_path();
     private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
-    copy_directory(&mut inspection, &recovered, Extent::Committed, &mut writer)?;
+    copy_directory(&mut inspection, &recovered, &mut writer)?;
     writer.finish()
 }
 
-/// Copies a directory's snapshot and log to `sink`.
+/// Returns whether no value above the committed prefix can have been chosen without a vote that this
+/// log holds. Nothing else on one disk shows that the other voters have not gone on.
+fn has_every_chosen_value(recovered: &Recovered) -> bool {
+    let next = known_prefix(recovered).next();
+    let in_snapshot = recovered.snapshot.iter().flat_map(|meta| &meta.governs);
+    let recorded = in_snapshot.chain(&recovered.governs);
+    let begun = recorded.clone().filter(|governs| governs.from <= next);
+    let in_effect = begun.map(|governs| governs.membership.epoch()).max();
+
+    let tail = salvage(recovered);
+    let proposed = tail.iter().filter_map(|kept| match &kept.value {
+        Value::Membership(membership) => Some(&**membership),
+        Value::Noop | Value::Batch(_) => None,
+    });
+    let stored = recorded.map(|governs| &governs.membership).chain([&recovered.format.membership]);
+    let mut possible = stored.chain(proposed).filter(|known| Some(known.epoch()) >= in_effect);
+
+    let needs_own_vote = |membership: &Membership| {
+        let others = membership.voters_where(|id| id != recovered.format.replica);
+        !membership.quorums().is_accept_quorum(others)
+    };
+    possible.all(needs_own_vote) && recovered.lost.iter().all(|slot| *slot < next)
+}
+
+/// Copies a directory's snapshot and log to `sink`. That includes its last votes, because a write
+/// is acknowledged before the log records it as committed (rule B6).
 pub(crate) fn copy_directory(
     inspection: &mut dyn StoppedLog,
     recovered: &Recovered,
-    extent: Extent,
     sink: &mut impl Sink,
 ) -> Result<(), BackupError> {
     let mut copied = Slot::ZERO;
@@ -164,8 +204,5 @@ pub(crate) fn copy_directory(
         }
     }
 
-    if extent == Extent::Survivor {
-        salvage(recovered).into_iter().try_for_each(|kept| sink.value(kept.slot, kept.value))?;
-    }
-    Ok(())
+    salvage(recovered).into_iter().try_for_each(|kept| sink.value(kept.slot, kept.value))
 }

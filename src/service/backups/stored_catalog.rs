@@ -15,7 +15,7 @@ use crate::low_level::memory_transport::MemoryNetwork;
 use crate::operations::backup::BackupError;
 use crate::operations::backup::bootstrap::found;
 use crate::operations::backup::sink::Sink;
-use crate::operations::backup::stopped::{Extent, StoppedLog, copy_directory};
+use crate::operations::backup::stopped::{StoppedLog, copy_directory};
 use crate::runtime::snapshot::image::HeadReader;
 use crate::service::groups::launch::Launch;
 use crate::service::groups::{Catalog, EmbeddedCatalog, Kinds};
@@ -31,7 +31,7 @@ pub(super) fn read_embedded(
 ) -> Result<Catalog, String> {
     let catalog = EmbeddedCatalog::new(recovered.format.cluster);
     let mut reader = EmbeddedReader { catalog, head: None };
-    copy_directory(inspection, recovered, Extent::Survivor, &mut reader).map_err(text)?;
+    copy_directory(inspection, recovered, &mut reader).map_err(text)?;
 
     let mut catalog = reader.catalog.state.write().unwrap_or_else(PoisonError::into_inner);
     Ok(core::mem::take(&mut catalog))
@@ -47,10 +47,8 @@ pub(super) async fn read_dedicated(
     let replica = ReplicaId::new(1);
     let format = founder_format(ClusterId::new(!old.bits()), GROUP_ZERO, replica);
     let storage = MemoryStorage::formatted(format);
-    found(&mut storage.clone(), old, |sink| {
-        copy_directory(inspection, recovered, Extent::Survivor, sink)
-    })
-    .map_err(text)?;
+    found(&mut storage.clone(), old, |sink| copy_directory(inspection, recovered, sink))
+        .map_err(text)?;
 
     // The replica runs in memory, and never uses its directory.
     let mut settings = Settings { dir: Some("unused".into()), ..Settings::default() };

@@ -18,7 +18,7 @@ use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::error::failed;
 use crate::operations::backup::recover::{successor_format, survey_log, voters};
 use crate::operations::backup::state_files::replica_dir;
-use crate::operations::backup::stopped::{Extent, StoppedLog, copy_directory};
+use crate::operations::backup::stopped::{StoppedLog, copy_directory};
 use crate::operations::backup::{Progress, Recovery, RecoveryError, Survey};
 use crate::service::directory::adapter_log::AdapterLog;
 use crate::service::directory::{Directory, REPLICA};
@@ -349,7 +349,7 @@ impl Survivors {
                 for repair in repairs {
                     repair.apply(&dir).map_err(failed("cannot repair a file in", &dir))?;
                 }
-                copy_directory(base.inspection, &base.recovered, Extent::Survivor, sink)
+                copy_directory(base.inspection, &base.recovered, sink)
             })
         };
 

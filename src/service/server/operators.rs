@@ -45,6 +45,7 @@ fn access(request: &Request) -> Access {
         Request::Backup { url: Some(_) }
         | Request::Export { .. }
         | Request::ExportStream
+        | Request::ExportAsIs
         | Request::Trim { .. }
         | Request::ClearAlarm
         | Request::KeepState

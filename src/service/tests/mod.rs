@@ -13,6 +13,8 @@ mod copies;
 mod crashes;
 mod credentials;
 mod disputes;
+mod evidence;
+mod exports;
 mod groups;
 mod growth;
 mod health;

@@ -54,7 +54,7 @@ pub enum Action {
     Decommission,
     /// Takes a backup, into the bucket or a directory.
     Backup,
-    /// Exports the main group from a running or a stopped node.
+    /// Exports the main group from a running, a stopped or a crashed node.
     Export,
     /// Deletes old backups from the bucket.
     Prune,

@@ -109,7 +109,7 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     operator.prints("groups 1", "! replica 4 is unreachable").await;
     operator.refuses("recover 3", "nothing was changed").await;
     operator.refuses("export 3 stopped.backup", "with --group").await;
-    operator.prints("export --group 1 4 stopped.backup", "backup of cluster").await;
+    operator.prints("export --as-is --group 1 4 stopped.backup", "backup of cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

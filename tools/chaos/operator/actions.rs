@@ -231,7 +231,7 @@ impl Operator<'_, '_> {
         };
 
         let pause = self.load.pause();
-        // After a write of its own, a member has applied all earlier ones.
+        // A backup needs a quorum.
         self.fleet.require("a write", |fleet| fleet.members[order[0]].probe.takes_writes())?;
         self.fleet.paxosctl(order[0], &[verb, "DIR", &backup])?;
         order.iter().try_for_each(|index| self.fleet.members[*index].wipe())?;

@@ -363,7 +363,9 @@ fn paxosctl_snapshots_trims_and_exports() {
     // Export from a stopped node's directory. A damaged backup is rejected.
     let other = cluster.scratch().join("o");
     let other = other.to_str().unwrap();
-    let text_of = text(&done("export", &home, &[other]));
+    let words = complaint(&ask("export", &home, &[other]), 1);
+    assert!(words.contains("may lack acknowledged writes"), "{words}");
+    let text_of = text(&done("export", &home, &[other, "--as-is"]));
     assert!(text_of.contains("digest"), "{text_of}");
     let mut bytes = fs::read(other).unwrap();
     let middle = bytes.len() / 2;

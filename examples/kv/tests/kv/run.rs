@@ -187,7 +187,7 @@ fn export_writes_only_the_backup_to_standard_output() {
     site.wait_for_answer(1, "SET kept the-exported-value", &Answer::ok());
     let of_running = done("export", &site.dir(1), &["-"]);
     nodes[0].kill();
-    let of_stopped = done("export", &site.dir(1), &["-"]);
+    let of_stopped = done("export", &site.dir(1), &["-", "--as-is"]);
 
     for output in [of_running, of_stopped] {
         let file = site.servers.root().join("backup");
@@ -210,10 +210,11 @@ fn init_refuses_the_backup_of_another_application() {
     site.wait_for_answer(1, "SET kept 1", &Answer::ok());
     done("snapshot", &site.dir(1), &[]);
     nodes[0].kill();
-    let log = site.dir(1).join("replica/data");
+    let record = site.dir(1).join("replica/node.json");
+    let renamed = fs::read_to_string(&record).unwrap().replace("\"kv\"", "\"shard-store\"");
+    fs::write(record, renamed).unwrap();
     let file = site.servers.root().join("backup");
-    paxos::operations::backup::export_stopped_group(&log, None, Some("shard-store"), &file)
-        .unwrap();
+    done("export", &site.dir(1), &[file.to_str().unwrap(), "--as-is"]);
 
     let mut init = testkit::command(binary());
     let mut init = Process::spawn(

@@ -226,6 +226,7 @@ fn n13_incomplete_state_serves_nothing_and_its_copy_resumes() {
             let read = node.client().read(Consistency::AtLeast(Slot::ZERO), ()).await;
             assert_eq!(read, Err(ClientError::Rejected(Rejection::Diverged)));
             assert!(node.export("/backup").await.is_err());
+            assert!(node.export_as_is("/backup").await.is_err());
         })
         .await;
 

@@ -118,14 +118,20 @@ impl Site {
     }
 
     /// Exports the main group of a running node to a file on its machine.
-    pub(crate) async fn export(&self, node: &Node, file: &str) -> Result<BackupInfo, String> {
-        let result = exchange(node, &Request::ExportStream).await.and_then(|(_, bytes)| {
+    pub(crate) async fn export(
+        &self,
+        node: &Node,
+        file: &str,
+        as_is: bool,
+    ) -> Result<BackupInfo, String> {
+        let request = if as_is { Request::ExportAsIs } else { Request::ExportStream };
+        let result = exchange(node, &request).await.and_then(|(_, bytes)| {
             let source = Path::new(DIR);
             let received = node.with_host(|_| backup::receive(source, &bytes[..], Path::new(file)));
             let received = received.filter(|_| node.machine.is_on()).ok_or("interrupted")?;
             received.map_err(|error| error.to_string())
         });
-        self.note_result(node, "export", &result);
+        self.note_result(node, request.verb(), &result);
         result
     }
 
@@ -133,13 +139,18 @@ impl Site {
         &self,
         node: &Node,
         file: &str,
+        as_is: bool,
     ) -> Result<BackupInfo, String> {
+        let holdings = holdings_of_survivor(&node.machine.disk(), Path::new(LOG));
+        timers::excuse(holdings.iter().flat_map(Holding::slots_after_a_vote));
+
+        let file = Path::new(file);
         let tool = async {
             let export =
                 OfflineExport::select(Path::new(LOG), None).ok_or("it has several groups")?;
-            Ok(export.write(Path::new(file))?)
+            Ok(if as_is { export.write_as_is(file) } else { export.write(file) }?)
         };
-        self.run_tool(node, "export", tool).await
+        self.run_tool(node, if as_is { "export --as-is" } else { "export" }, tool).await
     }
 
     /// Runs a command in a process of its own, on the machine of a stopped node.
@@ -229,7 +240,7 @@ impl Site {
     }
 
     /// A survivor with the faulty build skips a command of its log that only a lost node has applied.
-    fn before_possible_skip(&self, head: Head) -> Head {
+    pub(crate) fn before_possible_skip(&self, head: Head) -> Head {
         let may_panic = self.build.get() == Build::Faulty
             || self.wanted().iter().any(|node| node.build() == Build::Faulty);
         head.prefix_while(|entry| !(may_panic && triggers_bug(&entry.id)))

@@ -10,14 +10,17 @@ use super::routine::created_group;
 use super::tables::damage_pages;
 use super::{Done, PATIENCE, becomes_ready, linger};
 use crate::operations::admin::{Answer, Request};
+use crate::operations::backup::BackupInfo;
 use crate::operations::backup_store::{BackupOptions, Destination, StoredBackup};
 use crate::sim::Rng;
 use crate::sim::cluster::app::{MAIN, SEGMENT, SEGMENT_FILE};
+use crate::sim::cluster::checks::copies::format_of;
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::clients::send;
-use crate::sim::cluster::node::{Config, Node, Role};
+use crate::sim::cluster::node::{Config, LOG, Node, Role};
 use crate::sim::cluster::operator::commands::{BACKUP_DIR, Saved};
 use crate::sim::cluster::operator::remedies::supersede_command;
+use crate::sim::cluster::outcome::Check;
 use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
@@ -44,29 +47,72 @@ pub(super) async fn back_up(site: &Site, node: &Node, is_local: bool) -> Option<
     Some(saved)
 }
 
+/// Exports a running, a stopped or a crashed node, and checks the file.
 pub(super) async fn export(site: &Site, rng: &mut Rng) -> Done {
     let node = site.contact(rng);
-    let location = format!("{BACKUP_DIR}/{:x}.backup", rng.bits());
+    let bits = rng.bits();
+    let location = format!("{BACKUP_DIR}/{bits:x}.backup");
     node.machine.disk().make_dirs(BACKUP_DIR);
 
-    // An export has what its node has applied, unless that has crashed.
-    let mut heads = Heads::new();
-    let cluster = if rng.chance(300) {
-        site.stop(node).await;
-        let exported = site.export_stopped(node, &location).await;
-        site.start(node);
-        exported.ok().map(|info| info.origin.cluster)
-    } else {
-        if let Ok(Ok(sample)) = timeout(PATIENCE, send(site, node, MAIN, None)).await {
-            heads.insert(MAIN, sample.head);
+    let (info, heads) = if rng.chance(300) {
+        if bits.is_multiple_of(2) {
+            site.stop(node).await;
+        } else {
+            site.kill(node);
         }
-        site.export(node, &location).await.ok().map(|info| info.origin.cluster)
+        let exported = export_stopped(site, node, &location).await;
+        site.start(node);
+        exported
+    } else {
+        export_running(site, node, &location, bits.is_multiple_of(4)).await
     };
 
-    let Some(cluster) = cluster else { return Some(false) };
+    let Ok(info) = info else { return Some(false) };
+    if let Some(last) = heads.get(&MAIN).and_then(|head| head.last())
+        && info.last < last.cx.slot()
+    {
+        let detail = format!("that of {node} ends at {}, before {}", info.last, last.head);
+        site.check(Err(Check::Writes.broken("an export lacks an acknowledged write", detail)));
+    }
+
     let disk = Some(node.machine.disk().snapshot());
-    site.backups.borrow_mut().push(Saved { location, disk, cluster, heads });
+    site.backups.borrow_mut().push(Saved { location, disk, cluster: info.origin.cluster, heads });
     Some(true)
+}
+
+/// The outcome of an export, and the writes that it must have.
+type Exported = (Result<BackupInfo, String>, Heads);
+
+fn acknowledged(site: &Site, node: &Node) -> Heads {
+    let cluster = format_of(&node.machine.disk(), LOG).map(|format| format.cluster);
+    cluster.map(|cluster| site.history.borrow().heads(cluster)).unwrap_or_default()
+}
+
+async fn export_running(site: &Site, node: &Node, file: &str, as_is: bool) -> Exported {
+    let heads = if as_is {
+        // It has at least what its node has answered.
+        let sample = timeout(PATIENCE, send(site, node, MAIN, None)).await;
+        sample.into_iter().flatten().map(|sample| (MAIN, sample.head)).collect()
+    } else {
+        acknowledged(site, node)
+    };
+    (site.export(node, file, as_is).await, heads)
+}
+
+/// If the export is refused, the operator takes the state as it is.
+async fn export_stopped(site: &Site, node: &Node, file: &str) -> Exported {
+    let mut heads = acknowledged(site, node);
+    for head in heads.values_mut() {
+        *head = site.before_possible_skip(*head);
+    }
+    // Nothing in a stopped directory shows that it was set back.
+    let setbacks = [Action::OldCopy, Action::CloneDirectory, Action::CorruptDisk];
+    heads.retain(|_, _| !setbacks.into_iter().any(|action| site.has_begun(action)));
+
+    match site.export_stopped(node, file, false).await {
+        Ok(info) => (Ok(info), heads),
+        Err(_) => (site.export_stopped(node, file, true).await, Heads::new()),
+    }
 }
 
 pub(super) async fn prune(site: &Site, rng: &mut Rng) -> Done {

@@ -218,12 +218,35 @@ tests:
       - series: paxos_damage_found_total{job="paxos", instance="a", place="log"}
         values: 0 1x90
       - series: paxos_damage_found_total{job="paxos", instance="b", place="log"}
-        values: 3x90
+        values: 0x90
     promql_expr_test:
       - { expr: *firing, eval_time: 1m }
       - expr: *firing
         eval_time: 2m
-        exp_samples: [{ labels: '{alertname="PaxosDiskDamage"}', value: 1 }]
+        exp_samples: &damage [{ labels: '{alertname="PaxosDiskDamage"}', value: 1 }]
+      - { expr: *firing, eval_time: 62m }
+
+  - name: PaxosDiskDamage, found before the first scrape, and again at a restart
+    interval: 1m
+    input_series:
+      - series: paxos_damage_found_total{job="paxos", instance="a", place="log"}
+        values: 1x300
+      - series: paxos_uptime_seconds{job="paxos", instance="a"}
+        values: 7200+60x99 10+60x200
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m }
+      - { expr: *firing, eval_time: 1m, exp_samples: *damage }
+      - { expr: *firing, eval_time: 62m }
+      - { expr: *firing, eval_time: 101m, exp_samples: *damage }
+      - { expr: *firing, eval_time: 162m }
+
+  - name: PaxosDiskDamage does not return after a gap in the scrapes
+    interval: 1m
+    input_series:
+      - series: paxos_damage_found_total{job="paxos", instance="a", place="log"}
+        values: 1x100 stale _x90 1x100
+    promql_expr_test:
+      - { expr: *firing, eval_time: 200m }
 
   - name: PaxosOverloaded
     interval: 1m

@@ -140,7 +140,13 @@ groups:
           runbook_url: docs/troubleshooting.md#slow-disks
 
       - alert: PaxosDiskDamage
-        expr: sum by (job, instance) (increase(paxos_damage_found_total[1h])) > 0
+        # increase() sees nothing that was counted before the first scrape of a node or of its restart.
+        expr: >-
+          sum by (job, instance) (
+            increase(paxos_damage_found_total[1h]) > 0
+            or (paxos_damage_found_total > 0 and on (job, instance) paxos_uptime_seconds < 3600)
+            or (paxos_damage_found_total > 0 unless last_over_time(paxos_damage_found_total[1d] offset 1h))
+          )
         for: 1m
         labels: { severity: warning }
         annotations:

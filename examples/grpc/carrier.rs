@@ -1,7 +1,11 @@
-//! A carrier over gRPC, which is one more service of a tonic server. It needs nothing else of this
+//! A carrier over gRPC, which is one more service of a tonic server. It needs only `Names` of this
 //! example. The library's mutual TLS runs inside each call, so the service checks no credentials.
 
+#[path = "../carrier_names.rs"]
+mod names;
+
 use std::convert::Infallible;
+use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -11,10 +15,13 @@ use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc::{Receiver, Sender, channel};
 use futures::{SinkExt as _, Stream, StreamExt as _, future::BoxFuture};
 use http::uri::{Authority, PathAndQuery};
+use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming, body::Body, transport::Endpoint};
 use tonic_prost::ProstCodec;
+
+use self::names::Names;
 
 /// Its messages are `google.protobuf.BytesValue`, which prost implements for `Bytes`.
 const METHOD: &str = "/paxos.Carrier/Connect";
@@ -25,6 +32,9 @@ pub(crate) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES_MAX + 4;
 /// A call carries at most one flow-control window per round trip. Set it on the server too.
 pub(crate) const WINDOW_BYTES: u32 = 4 << 20;
+/// The largest window of HTTP/2, for the server. A proxy may put many calls on one connection, and
+/// a call whose reader has stalled keeps its share of that connection's window.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// An idle call sends empty messages, because a proxy does not forward the pings of HTTP/2.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The other side counts as gone after this long without a message.
@@ -35,6 +45,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(45);
 pub(crate) struct GrpcCarrier {
     /// Leads to the node's listener, and is closed once that is dropped.
     incoming: Arc<Mutex<Option<Sender<DuplexStream>>>>,
+    names: Names,
 }
 
 impl paxos::quic::StreamCarrier for GrpcCarrier {
@@ -68,10 +79,17 @@ impl paxos::quic::StreamCarrier for GrpcCarrier {
             .initial_stream_window_size(WINDOW_BYTES)
             .http2_keep_alive_interval(SILENCE_MAX);
 
+        let found = self.names.resolve(address).await?;
+        let resolver = tower::service_fn(move |_| ready(io::Result::Ok(found.clone().into_iter())));
+        let mut connector = HttpConnector::new_with_resolver(resolver);
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+
         // This error displays only "transport error", whatever its cause.
         let with_cause = |error| io::Error::other(Status::from_error(Box::new(error)));
-        let mut client = tonic::client::Grpc::new(endpoint.connect().await.map_err(with_cause)?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let connection = endpoint.connect_with_connector(connector).await.map_err(with_cause)?;
+        let mut client =
+            tonic::client::Grpc::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX);
         client.ready().await.map_err(with_cause)?;
 
         let (sender, outgoing) = channel(1);
@@ -100,7 +118,7 @@ impl tower::Service<http::Request<Body>> for GrpcCarrier {
             let (sender, outgoing) = channel(1);
             let stream = byte_stream(call.into_inner(), sender);
             let mut node = incoming.lock().unwrap_or_else(PoisonError::into_inner);
-            std::future::ready(match node.as_mut().map(|node| node.try_send(stream)) {
+            ready(match node.as_mut().map(|node| node.try_send(stream)) {
                 Some(Ok(())) => Ok(Response::new(outgoing.map(Ok))),
                 Some(Err(_)) | None => Err(Status::unavailable("the node is stopped or busy")),
             })

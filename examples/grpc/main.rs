@@ -36,7 +36,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use crate::api::{Api, Numbers};
-use crate::carrier::{GrpcCarrier, SILENCE_MAX, WINDOW_BYTES};
+use crate::carrier::{CONNECTION_WINDOW_BYTES, GrpcCarrier, SILENCE_MAX, WINDOW_BYTES};
 
 /// A replicated set of numbers on one gRPC port. A node's settings come from the environment.
 #[derive(Parser)]
@@ -112,7 +112,7 @@ fn spawn_server(listener: TcpListener, services: Routes) {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let server = Server::builder()
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(SILENCE_MAX))
         .add_routes(services);
     tokio::spawn(server.serve_with_incoming(incoming));

@@ -16,7 +16,8 @@ use testkit::{PATIENCE, free_address};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Request;
-use tonic::transport::Endpoint;
+use tonic::transport::server::TcpIncoming;
+use tonic::transport::{Endpoint, Server};
 use tonic_prost::ProstCodec;
 
 use crate::adapter_scenario;
@@ -132,6 +133,53 @@ async fn writer_waits_for_a_side_that_does_not_read() {
             assert!(written < 2 * WINDOW_BYTES as usize, "the carrier buffers without a limit");
         }
     }
+}
+
+/// Returns whether a call delivers within `limit`, on a connection that also has stalled calls.
+async fn passes_stalled_calls(address: &str, carrier: &GrpcCarrier, limit: Duration) -> bool {
+    let mut listener = carrier.listen(address).unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let mut proxy = tonic::client::Grpc::new(endpoint.connect().await.unwrap());
+    let mut open = async || {
+        let (sender, outgoing) = channel::<Bytes>(1);
+        let method = PathAndQuery::from_static("/paxos.Carrier/Connect");
+        proxy.ready().await.unwrap();
+        let call = proxy.streaming(Request::new(outgoing), method, ProstCodec::<_, Bytes>::new());
+        (sender, call.await.unwrap(), carrier.accept(&mut listener).await.unwrap())
+    };
+
+    let mut stalled = [open().await, open().await];
+    let (mut sender, _call, mut stream) = open().await;
+    let chunk = Bytes::from(vec![0; CHUNK_BYTES_MAX]);
+    for (sender, ..) in &mut stalled {
+        while timeout(Duration::from_millis(500), sender.send(chunk.clone())).await.is_ok() {}
+    }
+
+    sender.send(chunk).await.unwrap();
+    let mut received = vec![0; CHUNK_BYTES_MAX];
+    matches!(timeout(limit, stream.read_exact(&mut received)).await, Ok(Ok(_)))
+}
+
+#[tokio::test]
+async fn stalled_calls_hold_up_no_other_unless_the_connection_window_is_small() {
+    let (address, carrier) = server().await;
+    assert!(passes_stalled_calls(&address, &carrier, SILENCE_MAX / 2).await);
+
+    let address = free_address();
+    let carrier = GrpcCarrier::default();
+    let narrow = Server::builder()
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .add_service(carrier.clone());
+    tokio::spawn(narrow.serve_with_incoming(TcpIncoming::bind(address).unwrap()));
+    assert!(!passes_stalled_calls(&address.to_string(), &carrier, Duration::from_secs(1)).await);
+}
+
+#[tokio::test]
+async fn carrier_dials_a_host_name() {
+    let (address, carrier) = server().await;
+    let _listener = carrier.listen(&address).unwrap();
+    carrier.connect(&address.replace("127.0.0.1", "localhost")).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,10 @@
 //! A carrier over WebSocket, which accepts its connections on a route of an axum service.
 //!
-//! It needs nothing else of this example. The library's mutual TLS runs inside each connection, so
+//! It needs only `Names` of this example. The library's mutual TLS runs inside each connection, so
 //! the route has no authentication of its own, and a proxy cannot read what it forwards.
+
+#[path = "../carrier_names.rs"]
+mod names;
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,12 +20,15 @@ use axum::routing::get;
 use futures::{SinkExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
-use tokio_tungstenite::{WebSocketStream, connect_async_with_config};
+use tokio_tungstenite::{WebSocketStream, client_async_with_config};
+
+use self::names::Names;
 
 const PATH: &str = "/paxos";
 /// The most connections that wait for the node to accept them. Further ones get 503.
@@ -39,6 +45,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(45);
 pub(crate) struct WebSockets {
     /// Leads to the node's listener, and is closed once that is dropped.
     incoming: Arc<Mutex<Option<Sender<DuplexStream>>>>,
+    names: Names,
 }
 
 impl WebSockets {
@@ -77,9 +84,11 @@ impl paxos::quic::StreamCarrier for WebSockets {
         let invalid = |error| io::Error::new(ErrorKind::InvalidInput, error);
         let authority: Authority = address.parse().map_err(invalid)?;
 
+        let socket = TcpStream::connect(&self.names.resolve(address).await?[..]).await?;
+        socket.set_nodelay(true)?;
+
         let url = format!("ws://{authority}{PATH}");
-        let no_delay = true;
-        let connected = connect_async_with_config(url, Some(limits()), no_delay).await;
+        let connected = client_async_with_config(url, socket, Some(limits())).await;
         Ok(byte_stream(connected.map_err(io::Error::other)?.0))
     }
 }

@@ -15,12 +15,19 @@ impl paxos::App for Counter {
 
 #[tokio::main]
 #[allow(clippy::print_stdout, reason = "an example prints")]
+#[allow(clippy::disallowed_methods, reason = "an example is never simulated")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // The first run generates the nodes' secret, in a directory that only you can read.
+    if !std::fs::exists("counter-data/secret")? {
+        paxos::storage::private::create_dir("counter-data".as_ref())?;
+        std::fs::write("counter-data/secret", paxos::Secret::generate_text())?;
+    }
+
     let peers = ["127.0.0.1:7301", "127.0.0.1:7302", "127.0.0.1:7303"];
     let mut nodes = Vec::new();
     for (n, address) in peers.into_iter().enumerate() {
         // A real service runs one node per process, and can use `Settings::from_env()`.
-        let secret: paxos::Secret = "an example; use `paxosctl secret` for your own".parse()?;
+        let secret: paxos::Secret = std::fs::read_to_string("counter-data/secret")?.parse()?;
         let settings = paxos::Settings::new(format!("counter-data/{n}"), peers, secret);
         nodes.push(paxos::open(settings.listen(address), Counter::default()).await?);
     }

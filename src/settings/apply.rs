@@ -44,6 +44,11 @@ impl Entry {
         if let Origin::Variable(name) = &self.origin { name } else { self.key.name }
     }
 
+    /// Returns the key's table, or the key itself if it is in none.
+    fn way(&self) -> &'static str {
+        self.key.name.split_once('.').map_or(self.key.name, |(table, _)| table)
+    }
+
     fn error(&self, why: &str) -> SettingsError {
         match self.origin {
             Origin::Variable(_) => self.origin.error(why),
@@ -68,10 +73,31 @@ impl Settings {
     /// Overrides these settings with the entries of one source.
     pub(super) fn apply(mut self, entries: Vec<Entry>) -> Result<Self, SettingsError> {
         check_alternatives(&entries)?;
+        self.check_same_kind(&entries)?;
         for entry in entries {
             self.set(&entry).map_err(|why| entry.error(&why))?;
         }
         Ok(self)
+    }
+
+    /// Refuses a source that has a secret where an earlier one has certificates, or the reverse. A
+    /// forgotten variable would otherwise decide who is admitted.
+    fn check_same_kind(&self, entries: &[Entry]) -> Result<(), SettingsError> {
+        let (earlier, rivals) = match self.credentials {
+            None => return Ok(()),
+            Some(Credentials::Secret(_)) => ("a secret", &["tls"][..]),
+            Some(Credentials::Certificates { .. }) => {
+                ("certificates", &["secret", "secret_file"][..])
+            }
+        };
+
+        let rival = entries.iter().find(|entry| rivals.contains(&entry.way()));
+        rival.map_or(Ok(()), |entry| {
+            Err(entry.error(&format!(
+                "the program or a settings file already gives {earlier}; keep either the secret or \
+                 the `tls` keys"
+            )))
+        })
     }
 
     /// Returns a tunable's current value, or `None` for any other key.
@@ -192,9 +218,8 @@ fn check_alternatives(entries: &[Entry]) -> Result<(), SettingsError> {
     for ways in
         [&["secret", "secret_file", "tls"][..], &["previous_secret", "previous_secret_file"]]
     {
-        let mut given = ways.iter().filter_map(|way| {
-            entries.iter().find(|entry| entry.key.name.split('.').next() == Some(way))
-        });
+        let mut given =
+            ways.iter().filter_map(|way| entries.iter().find(|entry| entry.way() == *way));
         if let (Some(first), Some(second)) = (given.next(), given.next()) {
             return Err(second.error(&format!("{} is also set; remove one of them", first.name())));
         }

@@ -50,6 +50,13 @@ impl Settings {
             }
         }
 
+        if self.previous_secret.is_some()
+            && !matches!(self.credentials, Some(Credentials::Secret(_)))
+        {
+            let why = "it works only beside a new `secret` (PAXOS_SECRET): set that, or remove it";
+            return Err(invalid("previous_secret", why.to_owned()));
+        }
+
         for (key, names) in
             [("tls.member_names", &self.member_names), ("tls.client_names", &self.client_names)]
         {

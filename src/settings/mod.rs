@@ -81,7 +81,8 @@ pub struct Settings {
     /// The old secret, while the cluster moves to a new one.
     pub previous_secret: Option<Secret>,
     /// The names of which a node's certificate must have one, if the authority also certifies other
-    /// programs: DNS names, IP addresses or `*.DOMAIN`. Default empty, which allows any.
+    /// programs: DNS names, IP addresses or `*.DOMAIN`. Default empty, which allows any. A node needs
+    /// both lists, or neither.
     pub member_names: Vec<String>,
     /// Likewise for the certificates of remote clients.
     pub client_names: Vec<String>,

@@ -3,16 +3,20 @@
 use core::fmt;
 use core::str::FromStr;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use paxos_transport_quic::ClusterCredentials;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{SettingsError, literal};
+use super::{SettingsError, address, literal};
 
 /// The shortest secret: 128 bits in hexadecimal.
 pub(super) const CHARACTERS_MIN: usize = 32;
 pub(super) const HOW_TO_GENERATE: &str =
     "generate a secret with `paxosctl secret` or `openssl rand -hex 32`";
+
+/// The secret that the README printed up to release 0.1.8, and that programs have copied.
+const PUBLISHED: &str = "an example; use `paxosctl secret` for your own";
 
 const KEYBOARD: &str = "1234567890qwertyuiopasdfghjklzxcvbnm";
 
@@ -61,6 +65,21 @@ impl Secret {
     /// Returns why the text is probably not the intended secret. Blocks on the disk.
     pub(crate) fn misreading(&self) -> Option<&'static str> {
         literal::of_secret(&self.0)
+    }
+
+    /// Refuses a secret that everybody knows, unless only this machine can reach `listen`.
+    pub(crate) fn check_private(&self, listen: &str) -> Result<(), SettingsError> {
+        let is_loopback = address::parse(listen).is_ok_and(|(host, _)| {
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        });
+        if self.0 != PUBLISHED || is_loopback {
+            return Ok(());
+        }
+
+        Err(SettingsError::new(format!(
+            "the secret is that of a published example, so anyone who reaches {listen} could join; \
+             {HOW_TO_GENERATE}. If the cluster already runs, give the old one as `previous_secret`"
+        )))
     }
 
     /// Returns the text, without surrounding whitespace or a byte order mark.

@@ -67,6 +67,42 @@ pub(crate) fn resolve(
     Ok((credentials, chosen))
 }
 
+/// Refuses to start a node with only one list of names, or without the certificates or the lists
+/// that it `last` had.
+pub(crate) fn check_protections(
+    last: Option<&SavedCredentials>,
+    next: &SavedCredentials,
+) -> Result<(), ServiceError> {
+    let lists = |saved: &SavedCredentials| match saved {
+        SavedCredentials::Derived(_) => None,
+        SavedCredentials::Files { member_names, client_names, .. } => {
+            Some([member_names, client_names].map(|names| !names.is_empty()))
+        }
+    };
+    let missing = |what| {
+        format!(
+            "this node last ran with {what}: give them again. To do without them, first delete \
+             `credentials` from replica/node.json in its directory"
+        )
+    };
+
+    let refusal = match (last.and_then(lists), lists(next)) {
+        (_, Some([true, false])) => "`tls.member_names` is set without `tls.client_names`, so any \
+            certificate from the authority could be a client: list the clients' names, or the \
+            members' if there are no remote clients"
+            .to_owned(),
+        (_, Some([false, true])) => "`tls.client_names` is set without `tls.member_names`, so any \
+            server's certificate from the authority would pass for a node's: list the nodes' names"
+            .to_owned(),
+        (Some(_), None) => missing("certificates for its peers"),
+        (Some([true, _] | [_, true]), Some([false, false])) => {
+            missing("lists of allowed names (`tls.member_names`, `tls.client_names`)")
+        }
+        (None, _) | (Some(_), Some(_)) => return Ok(()),
+    };
+    Err(ServiceError::Credentials(refusal))
+}
+
 /// Refuses to create a replica with a secret or a path that is probably not meant literally. For an
 /// existing replica, returns the problem. Blocks on the disk.
 pub(crate) fn check_literals(settings: &Settings) -> Result<Option<Problem>, ServiceError> {

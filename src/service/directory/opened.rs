@@ -13,7 +13,7 @@ use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Source};
 use crate::service::protocol::transports::Transports;
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{Credentials, Settings, SettingsError};
 
 /// The groups that a program can run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -78,11 +78,16 @@ pub(crate) fn open_directory(
         return Err(ServiceError::Codec { holder, found, configured });
     }
     let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
+    credentials::check_protections(stored.credentials.as_ref(), &saved)?;
     credentials.check_node().map_err(|reason| ServiceError::Credentials(reason.to_string()))?;
     let listen = match settings.listen.clone().or(stored.listen) {
         Some(listen) => listen,
         None => default_listen(settings, format.as_ref())?,
     };
+    if let Some(Credentials::Secret(secret)) = &settings.credentials {
+        secret.check_private(&listen)?;
+    }
+
     let record = Record {
         codec: Some(configured.to_owned()),
         listen: Some(listen),

@@ -12,7 +12,7 @@ use rcgen::{CertificateParams, date_time_ymd};
 
 use super::credentials::{Pki, with_secret};
 use super::support::groups::kinds;
-use super::support::nodes::{alone, connected};
+use super::support::nodes::{alone, connected, refusal};
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, simulate, waits_because};
 use crate::service::control::exchange::{call, describe, failure};
 use crate::service::control::network;
@@ -156,6 +156,47 @@ fn shared_authority_admits_only_the_allowed_names() {
         let second = open(restricted(issue(1, "b.queue.test")), Words::default()).await.unwrap();
         assert_eq!(count(&second, "first").await, 1);
         has_voters(&first, &[1, 2]).await;
+    });
+}
+
+#[test]
+fn node_needs_both_lists_of_names_and_keeps_them_and_its_certificates() {
+    simulate(async {
+        let site = Site::new().await;
+        let unlisted = Pki::new().issue(&site, 0, "127.0.0.1", ServerAuth);
+        let listed = |members: &[&str], clients: &[&str]| Settings {
+            member_names: members.iter().map(ToString::to_string).collect(),
+            client_names: clients.iter().map(ToString::to_string).collect(),
+            ..unlisted.clone()
+        };
+        assert!(refusal(listed(&["127.0.0.1"], &[])).await.contains("without `tls.client_names`"));
+        assert!(refusal(listed(&[], &["web"])).await.contains("without `tls.member_names`"));
+
+        alone(listed(&["127.0.0.1"], &["web"])).await.shutdown().await.unwrap();
+        assert!(refusal(unlisted).await.contains("last ran with lists"));
+        assert!(refusal(site.settings(0)).await.contains("last ran with certificates"));
+
+        let path = site.dir(0).join("replica/node.json");
+        let mut record: serde_json::Value =
+            serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+        record.as_object_mut().unwrap().remove("credentials").unwrap();
+        fs::write(&path, record.to_string()).unwrap();
+        alone(site.settings(0)).await;
+    });
+}
+
+#[test]
+fn published_secret_works_only_on_loopback_or_as_the_previous_one() {
+    simulate(async {
+        let site = Site::new().await;
+        let published: Secret = "an example; use `paxosctl secret` for your own".parse().unwrap();
+        let local = with_secret(site.settings(0), &published);
+        let everywhere = site.addresses[0].replace("127.0.0.1", "0.0.0.0");
+
+        alone(local.clone()).await.shutdown().await.unwrap();
+        assert!(refusal(local.listen(&everywhere)).await.contains("published example"));
+        let changed = Settings { previous_secret: Some(published), ..site.settings(0) };
+        alone(changed.listen(everywhere)).await;
     });
 }
 

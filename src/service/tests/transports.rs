@@ -85,6 +85,7 @@ async fn tcp_tells_a_caller_why_its_certificate_is_refused() {
     let site = Site::new().await;
     let pki = Pki::new();
     let mut settings = pki.issue(&site, 0, "127.0.0.1", ServerAuth).transport([Tcp]);
+    settings.member_names = vec!["127.0.0.1".to_owned()];
     settings.client_names = vec!["welcome".to_owned()];
     let _node = alone(settings).await;
 

@@ -124,7 +124,7 @@ fn preset_changes_only_what_is_not_set() {
 }
 
 #[test]
-fn variables_complete_or_replace_the_credentials_of_a_file() {
+fn variables_complete_the_credentials_of_a_file_but_cannot_change_their_kind() {
     let partial = Settings::from_toml("[tls]\nauthority = 'ca.pem'").unwrap();
     assert!(message(Ok(partial.clone())).contains("set PAXOS_TLS_CERTIFICATE, or `tls.cert"));
 
@@ -138,8 +138,19 @@ fn variables_complete_or_replace_the_credentials_of_a_file() {
     let expected = Credentials::Certificates { authority, certificate, key };
     assert_eq!(complete.credentials, Some(expected));
 
-    let replaced = complete.with_vars([("PAXOS_SECRET", SECRET)]).unwrap();
-    assert_eq!(replaced.credentials, Some(secret()));
+    let error = message(complete.with_vars([("PAXOS_SECRET", SECRET)]));
+    assert!(error.starts_with("PAXOS_SECRET: ") && error.contains("gives certif"), "{error}");
+    let error = message(vars(&[("PAXOS_SECRET", SECRET)]).unwrap().with_vars(rest));
+    assert!(error.starts_with("PAXOS_TLS_KEY: ") && error.contains("gives a secret"), "{error}");
+}
+
+#[test]
+fn previous_secret_needs_a_secret() {
+    for text in ["", "[tls]\nauthority = 'a'\ncertificate = 'b'\nkey = 'c'"] {
+        let settings = Settings::from_toml(text).unwrap();
+        let error = message(settings.with_vars([("PAXOS_PREVIOUS_SECRET", SECRET)]));
+        assert!(error.starts_with("previous_secret: "), "{error}");
+    }
 }
 
 #[test]

@@ -10,6 +10,8 @@ x-node: &node
     PAXOS_ELECTION_TIMEOUT: ${PAXOS_ELECTION_TIMEOUT:-}
     PAXOS_BACKUP_URL: ${PAXOS_BACKUP_URL:-}
     PAXOS_BACKUP_INTERVAL: ${PAXOS_BACKUP_INTERVAL:-}
+    # Clients arrive through Docker's bridge, but compose.yaml publishes the ports only on loopback.
+    PROTECTED_MODE: "no"
   healthcheck:
     test: [CMD, paxosctl, health, /data/node]
     interval: 5s

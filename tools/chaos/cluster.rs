@@ -122,7 +122,8 @@ impl Cluster {
         let failed = |error: io::Error| format!("cannot start replica {}: {error}", at + 1);
         let mut command = testkit::command(&words[0]);
         command.args(&words[1..]).envs(std::env::var_os("KV_LOG").map(|level| ("KV_LOG", level)));
-        command.env("PAXOS_SECRET", &self.secret);
+        // The clients of a replica in a namespace do not come from its loopback interface.
+        command.env("PAXOS_SECRET", &self.secret).env("PROTECTED_MODE", "no");
         self.servers.start_logged(at, &mut command, &node.home.output).map_err(failed)?;
         node.running = Some(Running { injection, paused: false, disk_full });
         Ok(())

@@ -1,9 +1,9 @@
-//! The optional password and TLS of the client port.
+//! The password, TLS and protected mode of the client port.
 
-use std::fmt;
-use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{env, fmt, fs};
 
 use bytes::Bytes;
 use clap::Args;
@@ -16,6 +16,12 @@ use crate::arguments::{NAME_MAX, uppercase};
 use crate::session::{self, WRONG_PASSWORD};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
+/// Its name lacks `PAXOS_`, because the library refuses such variables if it does not know them.
+const PROTECTED_MODE: &str = "PROTECTED_MODE";
+/// The reply to a client that protected mode refuses. Clients match on the first word, which is Redis's.
+pub(crate) const DENIED: &str = "DENIED The server is running in protected mode: it has no \
+    password, so it serves only clients on the loopback interface. Restart it with --password-file \
+    or --tls-ca-cert-file, or, on a trusted network, with --protected-mode no or PROTECTED_MODE=no.";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_AUTH_IN_HELLO: &str = "NOAUTH HELLO must be called with the client already \
     authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to authenticate the \
@@ -30,6 +36,10 @@ pub struct AccessOptions {
     /// Require this password, which other users of this machine can see in the process list
     #[arg(long, value_name = "PASSWORD")]
     requirepass: Option<String>,
+    /// Without a password or client certificates, serve only clients on loopback
+    /// [default: the variable `PROTECTED_MODE`, or yes]
+    #[arg(long, value_name = "yes|no", value_parser = yes_or_no)]
+    protected_mode: Option<bool>,
     #[command(flatten)]
     port: PortOptions,
 }
@@ -53,10 +63,22 @@ impl AccessOptions {
             None => self.requirepass.as_deref().map(Password::new).transpose()?,
         };
 
-        Ok(Access { password, tls: self.port.load()? })
+        let is_local_only =
+            self.is_protected_mode()? && password.is_none() && !self.port.authenticates();
+        Ok(Access { password, tls: self.port.load()?, is_local_only })
     }
 
-    pub(crate) fn protections(&self) -> Protections {
+    fn is_protected_mode(&self) -> Result<bool, String> {
+        let variable = env::var_os(PROTECTED_MODE).unwrap_or_default();
+        match (self.protected_mode, variable.to_string_lossy().trim()) {
+            (Some(is_on), _) => Ok(is_on),
+            (None, "") => Ok(true),
+            (None, text) => yes_or_no(text).map_err(|why| format!("{PROTECTED_MODE}: {why}")),
+        }
+    }
+
+    /// Returns the protections that a restart must keep.
+    pub fn protections(&self) -> Protections {
         let mut protections = self.port.protections();
         if self.password_file.is_some() || self.requirepass.is_some() {
             protections.flags.insert(0, "--password-file");
@@ -65,11 +87,28 @@ impl AccessOptions {
     }
 }
 
+fn yes_or_no(text: &str) -> Result<bool, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "yes" => Ok(true),
+        "no" => Ok(false),
+        _ => Err("expected yes or no"),
+    }
+}
+
 /// The protections of a client port. The default has none.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     pub(crate) password: Option<Password>,
     pub(crate) tls: Option<Arc<Tls>>,
+    is_local_only: bool,
+}
+
+impl Access {
+    /// Returns whether protected mode refuses a client at `address`, which may be unknown.
+    pub(crate) fn denies(&self, address: Option<SocketAddr>) -> bool {
+        // A socket for both families shows an IPv4 client under a mapped address.
+        self.is_local_only && !address.is_some_and(|at| at.ip().to_canonical().is_loopback())
+    }
 }
 
 /// A keyed hash of the password, which is compared in constant time.

@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::access::Login;
+use crate::access::{DENIED, Login};
 use crate::budget::Reservation;
 use crate::failure::Failure;
 use crate::limits::{
@@ -119,6 +119,12 @@ impl Connection {
     /// Serves the client until it disconnects, violates the protocol, or `closing` becomes true.
     /// Requests already read are answered first.
     pub(crate) async fn run(mut self, mut handler: impl Handler) -> io::Result<()> {
+        if self.shared.access.denies(self.socket.peer) {
+            self.write_error(DENIED.into());
+            self.flush().await?;
+            return self.end().await;
+        }
+
         let mut closing = self.closing.clone();
         loop {
             let (requests, next) = self.plan(&mut handler);

@@ -90,6 +90,13 @@ pub async fn serve<H: Handler>(
     shared: Arc<Shared>,
     closing: watch::Receiver<bool>,
 ) {
+    if shared.access.denies(listener.local_addr().ok()) {
+        tracing::warn!(
+            "protected mode refuses clients on other machines: pass --password-file, or \
+             --protected-mode no"
+        );
+    }
+
     let admit = |socket| {
         shared.accepted.fetch_add(1, Ordering::Relaxed);
         let connection =

@@ -59,8 +59,9 @@ pub fn remember(dir: &Path, option: &str, value: &str) {
     }
 }
 
-/// Refuses to open the client port with less protection than it had.
-fn keep_protections(dir: &Path, protections: &Protections) -> Result<(), String> {
+/// Refuses to serve clients with less protection than at the last start in `dir`. Call it once the
+/// node has locked that directory.
+pub fn keep_protections(dir: &Path, protections: &Protections) -> Result<(), String> {
     let Protections { flags, may_drop } = protections;
     let file = dir.join(PROTECTIONS_FILE);
     let remembered = match fs::read_to_string(&file) {

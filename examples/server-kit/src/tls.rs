@@ -21,7 +21,7 @@ pub struct PortOptions {
     /// Require a client certificate from an authority in this PEM file
     #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
     tls_ca_cert_file: Option<PathBuf>,
-    /// Let `run` serve clients with fewer protections than at its last start
+    /// Serve clients with fewer protections than at the last start
     #[arg(long)]
     drop_protections: bool,
 }
@@ -35,6 +35,11 @@ impl PortOptions {
         let mut options = TlsOptions::new(Pem::File(certificate), Pem::File(key));
         options.authority = self.tls_ca_cert_file.clone().map(Pem::File);
         Ok(Some(Tls::load(options)?))
+    }
+
+    /// Returns whether every client needs a certificate.
+    pub fn authenticates(&self) -> bool {
+        self.tls_ca_cert_file.is_some()
     }
 
     /// Returns the protections that are on.

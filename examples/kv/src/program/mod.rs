@@ -18,9 +18,10 @@ use paxos::process::console::say;
 use paxos::storage::StagedDir;
 use paxos::types::cluster::ReplicaId;
 use paxos::types::error::StopReason;
-use resp_server::access::Access;
+use resp_server::access::AccessOptions;
 use resp_server::budget::Budget;
 use resp_server::server::Shared;
+use server_kit::listen::keep_protections;
 use server_kit::log;
 use server_kit::program::{Supervisor, run_with_parser};
 
@@ -68,10 +69,9 @@ fn run(invocation: Invocation) -> Result<(), String> {
                 admin: options.admin,
                 ..config::load(&options.dir)?
             };
-            start(vec![settings], &options.run.access.load()?, options.threads, "kv serve")
+            start(vec![settings], &options.run.access, options.threads, "kv serve")
         }
         Invocation::Demo(options) => {
-            let access = options.run.access.load()?;
             let settings = demo_settings(&options.data, options.base_port)?.into_iter();
             let settings = settings.map(|settings| Settings {
                 carriers: options.transport.clone(),
@@ -82,7 +82,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
                 },
                 ..settings
             });
-            start(settings.collect(), &access, None, "kv")
+            start(settings.collect(), &options.run.access, None, "kv")
         }
     }
 }
@@ -201,10 +201,11 @@ fn block_on(
 /// Runs the replicas until a signal arrives or one of them stops by itself.
 fn start(
     settings: Vec<Settings>,
-    access: &Access,
+    options: &AccessOptions,
     threads: Option<usize>,
     program: &str,
 ) -> Result<(), String> {
+    let access = options.load()?;
     block_on(threads, async {
         let budget = Budget::for_process();
         let members = settings[0].format.membership.voters().len();
@@ -215,8 +216,10 @@ fn start(
         let network = MemoryNetwork::new();
         for settings in settings {
             let id = settings.format.replica;
+            let home = settings.file.with_file_name("");
             let ready = Prepared::new(settings, &network, allowance).await;
             prepared.push((id, ready.map_err(|error| format!("{id}: {error}"))?));
+            keep_protections(&home, &options.protections())?;
         }
 
         let mut replicas = Vec::new();

@@ -39,6 +39,7 @@ mod mistakes;
 mod options;
 mod parsing;
 mod paxosctl;
+mod protections;
 mod redis_clients;
 mod refusals;
 mod released_data;

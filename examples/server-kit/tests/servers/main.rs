@@ -200,6 +200,46 @@ async fn remembered_protections_are_never_overwritten_in_place() {
 }
 
 #[test]
+fn restart_without_the_certificates_is_refused_unless_that_is_meant() {
+    on_each_server(|node| {
+        if node.server.program == "examples/job_queue" {
+            return;
+        }
+
+        let config = node.certify_until(2999);
+        let mut process = Process::spawn(&mut node.command());
+        node.tls_client(&config);
+        process.kill();
+
+        fs::remove_file(node.servers.root().join("tls.pem")).unwrap();
+        let mut refused = Process::spawn(&mut node.command());
+        assert_eq!(refused.wait(), 1);
+        assert!(refused.output().contains("last protected by"), "{}", refused.output());
+
+        let _open = Process::spawn(node.command().arg("--drop-protections"));
+        node.client();
+    });
+}
+
+#[test]
+fn three_nodes_in_one_process_keep_their_protections_too() {
+    on_each_server(|node| {
+        if !["examples/kv", "shard-store", "topics"].contains(&node.server.program) {
+            return;
+        }
+
+        node.certify_until(2999);
+        let port = format!("--base-port={}", testkit::free_ports(23) - 1);
+        let start = |flags: &[&str]| Process::spawn(node.program().arg(&port).args(flags));
+        start(&["--tls-cert-file=tls.pem", "--tls-key-file=tls.pem"]).wait_for_output("Ctrl-C");
+
+        let mut refused = start(&[]);
+        assert_eq!(refused.wait(), 1);
+        assert!(refused.output().contains("last protected by"), "{}", refused.output());
+    });
+}
+
+#[test]
 fn log_filter_sets_the_level_of_a_target_unless_it_is_malformed() {
     on_each_server(|node| {
         let start = |filter: &str| {

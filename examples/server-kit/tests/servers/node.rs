@@ -60,6 +60,13 @@ impl Node {
         }
     }
 
+    /// Returns the server's program, without any settings.
+    pub(crate) fn program(&self) -> Command {
+        let mut command = testkit::command(PROGRAMS.join(self.server.program));
+        command.current_dir(self.servers.root());
+        command
+    }
+
     pub(crate) fn command(&self) -> Command {
         let script = format!(r#"ulimit -n {FILES_MAX} && ulimit -Sn 64 && exec "$0" "$@""#);
         let mut command = testkit::command("sh");

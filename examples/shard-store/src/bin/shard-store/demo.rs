@@ -7,6 +7,7 @@ use paxos::process::Allowance;
 use paxos::{Secret, Settings};
 use resp_server::limits::CONNECTIONS_MAX;
 use server_kit::demo::{Demo, DemoHost, HOSTS};
+use server_kit::listen::keep_protections;
 use shard_store::{Hosted, Options};
 
 use crate::cli::DemoOptions;
@@ -35,6 +36,7 @@ pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), S
 
         let hosted = Hosted::open(settings, Options::new(CLOCK_BOUND)).await;
         let hosted = hosted.map_err(|error| error.to_string())?;
+        keep_protections(&dir, &options.access.protections())?;
         hosts.push(Host { hosted, clients, status: Some(status), clients_max: allowance.clients });
 
         let dir = dir.display();

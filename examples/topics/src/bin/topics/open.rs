@@ -7,7 +7,7 @@ use paxos::process::Allowance;
 use paxos::process::console::say;
 use paxos::{Secret, Settings};
 use server_kit::demo::{Demo, HOSTS};
-use server_kit::listen::{bind_status, listen, remember, remembered};
+use server_kit::listen::{bind_status, keep_protections, listen, remember, remembered};
 use tokio::net::TcpListener;
 use topics::broker::{Address, Broker};
 use topics::server::ServerOptions;
@@ -66,12 +66,14 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
     let secret: Secret = demo.secret(&Secret::generate_text())?;
     let first = demo.hosts[0].client_address.clone();
 
+    let protections = options.common.port.protections();
     let mut brokers = Vec::new();
     for host in demo.hosts {
         let settings = Settings::new(&host.dir, demo.peers.clone(), secret.clone());
         let settings = share.adjust(settings.listen(host.peer_address));
         let options = options.common.broker(host.client_address.parse()?, share.open_files_max);
         let broker = Broker::open(settings, options).await.map_err(|error| error.to_string())?;
+        keep_protections(&host.dir, &protections)?;
 
         tokio::spawn(broker.host().probes().serve(host.status));
         say(format_args!(

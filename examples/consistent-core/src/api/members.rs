@@ -200,7 +200,7 @@ pub(crate) async fn add(
 
     // A join first removes the placeholder, so a new leader may screen the node afterwards. Any
     // earlier, a node that is already asking could join as a voter instead of a learner.
-    roster::set_removed(&member, id, false).await?;
+    roster::set_added(&member, id).await?;
 
     // A node that was already waiting may have removed the placeholder, and not be a member yet.
     let MemberListResponse { header, mut members } = local_list(&member).await?;
@@ -232,7 +232,7 @@ pub(crate) async fn update(
         let placeholder =
             paxos::types::cluster::Member { addresses: vec![address], ..entry.replica };
         reconfigure(&member, Change::Addresses(placeholder)).await?;
-        roster::set_removed(&member, id, false).await?;
+        roster::set_added(&member, id).await?;
     }
     local_list(&member).await
 }

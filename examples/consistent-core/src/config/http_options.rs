@@ -62,6 +62,10 @@ impl HttpOptions {
         (!times.contains(&Duration::ZERO)).then(|| times.map(bounded))
     }
 
+    pub(crate) fn restricts_hosts(&self) -> bool {
+        restriction(self.host_whitelist.as_ref()).is_some()
+    }
+
     pub(crate) fn allows_host<B>(&self, request: &Request<B>) -> bool {
         let Some(allowed) = restriction(self.host_whitelist.as_ref()) else { return true };
         let in_header =

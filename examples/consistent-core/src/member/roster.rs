@@ -28,6 +28,8 @@ const RECORDS: &str = "member/";
 /// The prefix of the attributes that mark removed members, by member id. These are not part of the
 /// records, because `member add` clears one while the new member may be publishing its record.
 const REMOVED: &str = "removed/";
+/// The prefix of the attributes that mark the addresses which `member add` has named, by member id.
+const ADDED: &str = "added/";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -230,31 +232,59 @@ pub(crate) async fn publish(member: Member) {
     }
 }
 
-async fn is_removed(client: &Client<Machine>, id: u64) -> Result<bool, Status> {
-    let removed = member::attributes(client, Freshness::Linearizable, REMOVED).await?;
-    Ok(removed.iter().any(|(name, _)| name.parse() == Ok(id)))
+async fn has_mark(client: &Client<Machine>, prefix: &'static str, id: u64) -> Result<bool, Status> {
+    let marked = member::attributes(client, Freshness::Linearizable, prefix).await?;
+    Ok(marked.iter().any(|(name, _)| name.parse() == Ok(id)))
 }
 
-/// Records whether [`screen`] refuses a member's address once no replica has it.
-pub(crate) async fn set_removed(member: &Member, id: u64, removed: bool) -> Result<(), Status> {
+async fn set_mark(
+    member: &Member,
+    prefix: &'static str,
+    id: u64,
+    is_set: bool,
+) -> Result<(), Status> {
     if matches!(member.roster.source, Source::File(_))
-        || is_removed(&member.node.client(), id).await? == removed
+        || has_mark(&member.node.client(), prefix, id).await? == is_set
     {
         return Ok(());
     }
 
-    let name = format!("{REMOVED}{id}");
-    let value = removed.then(bytes::Bytes::new);
+    let name = format!("{prefix}{id}");
+    let value = is_set.then(bytes::Bytes::new);
     member.execute(Command::SetAttribute { name, value }).await.map(drop)
 }
 
-/// Refuses a node that asks to join at a removed member's address.
+/// Records whether [`screen`] refuses a member's address once no replica has it.
+pub(crate) async fn set_removed(member: &Member, id: u64, removed: bool) -> Result<(), Status> {
+    set_mark(member, REMOVED, id, removed).await
+}
+
+/// Makes [`screen`] admit a member's address.
+pub(crate) async fn set_added(member: &Member, id: u64) -> Result<(), Status> {
+    set_mark(member, ADDED, id, true).await?;
+    set_removed(member, id, false).await
+}
+
+/// Refuses a node that asks to join at a removed member's address, or that `must_be_added` and was not.
 ///
 /// `kubeadm reset` removes a member and empties its directory while the kubelet still restarts it.
 /// If it joined again, the cluster would be left with a dead voter.
-pub(crate) async fn screen(client: Client<Machine>, address: String) -> Result<(), String> {
-    if is_removed(&client, id_at(&address)).await.map_err(|error| error.message().to_owned())? {
+pub(crate) async fn screen(
+    client: Client<Machine>,
+    address: String,
+    must_be_added: bool,
+) -> Result<(), String> {
+    let id = id_at(&address);
+    let message = |status: Status| status.message().to_owned();
+
+    if has_mark(&client, REMOVED, id).await.map_err(message)? {
         return Err(format!("the member at {address} was removed; use `etcdctl member add`"));
+    }
+    if must_be_added && !has_mark(&client, ADDED, id).await.map_err(message)? {
+        return Err(format!(
+            "{address} is not a member, and this cluster's peers have no credentials; use \
+             `etcdctl member add`"
+        ));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use paxos::process::{Allowance, Port, monitor, systemd};
 use paxos::service::{Health, Opener, Service};
 use paxos::settings::{Codec, SettingsError};
 use paxos::types::cluster::{Epoch, Slot};
-use server_kit::listen::bind_status;
+use server_kit::listen::{bind_status, keep_protections};
 use server_kit::program::Supervisor;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -89,6 +89,7 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
     let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(BoundPort::bind)).await?;
     let mut status = bind_status(&deployment.settings).await?;
     let opened = Probes::while_opening(&mut status, Box::pin(Opened::open(&deployment))).await?;
+    keep_protections(deployment.dir(), &deployment.protections(&flags))?;
 
     let probes_max = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
     let clients = Port::new("clients", allowance.clients - probes_max, tls.clone());
@@ -155,7 +156,12 @@ impl Opened {
         let (views, machine) = Views::with_machine();
         let service = Opener::new(deployment.settings.clone()).machine(machine).await;
         let service = service.map_err(|error| error.to_string())?;
-        service.screen_joins(roster::screen);
+        let is_open = deployment.has_open_peer_port;
+        let listed = deployment.settings.peers.clone();
+        service.screen_joins(move |client, address| {
+            let must_be_added = is_open && !listed.contains(&address);
+            roster::screen(client, address, must_be_added)
+        });
         peers::serve(&service, views.clone());
         Ok(Self { service, views, was_empty })
     }

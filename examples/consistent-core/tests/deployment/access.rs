@@ -110,3 +110,27 @@ fn http_is_limited_to_its_port_hosts_and_origins_and_the_gateway_can_be_off() {
     let log = || fs::read_to_string(cluster.members.root().join("log")).unwrap();
     testkit::wait_for("a log line", || log().find("--max-wals has no effect"));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "external: needs unshare and ip"]
+fn open_peer_port_admits_only_a_member_that_was_added() {
+    let setup = r#"ip link set lo up; exec "$0" "$@""#;
+    if !testkit::in_child_process(&["unshare", "--map-root-user", "--net", "sh", "-ec", setup]) {
+        return;
+    }
+
+    let cluster = Plain::new();
+    let everywhere = cluster.peer_url(0).replace("127.0.0.1", "0.0.0.0");
+    let _first = cluster.start(0, &format!("--listen-peer-urls={everywhere}"));
+    let second = testkit::Process::spawn(&mut cluster.command(1, "", ""));
+    second.wait_for_output("is not a member");
+    assert_eq!(cluster.entry(1), None);
+
+    cluster.call(
+        0,
+        "cluster/member/add",
+        &serde_json::json!({ "peerURLs": [cluster.peer_url(1)] }),
+    );
+    second.wait_for_output("clients on");
+}

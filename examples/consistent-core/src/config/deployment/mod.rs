@@ -7,6 +7,7 @@ use std::time::Duration;
 use paxos::quic::listen_address;
 use paxos::settings::Credentials;
 use paxos::{Secret, Settings};
+use server_kit::listen::Protections;
 
 use crate::config::flags::Flags;
 use crate::config::url::{List, Url};
@@ -15,8 +16,7 @@ use crate::server::tls::{KeyPair, TlsFiles};
 /// The default of `--initial-cluster-token` in etcd, which is the same as giving none.
 const TOKEN_DEFAULT: &str = "etcd-cluster";
 const PEER_DEFAULT: &str = "localhost:2380";
-/// The secret of members with http peer URLs and no secret of their own. As in etcd, such members
-/// accept any peer.
+/// The secret of members that have neither certificates nor a secret of their own.
 const PUBLIC_SECRET: &str = "consistent-core: http peers are not authenticated";
 
 /// The configuration of one member under `run`.
@@ -30,6 +30,8 @@ pub(crate) struct Deployment {
     pub(crate) metrics_urls: Vec<Url>,
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) warnings: Vec<String>,
+    /// Whether other machines can reach the peer port, and need no credentials there.
+    pub(crate) has_open_peer_port: bool,
     has_https_peers: bool,
 }
 
@@ -69,6 +71,7 @@ impl Deployment {
             metrics_urls: given(&flags.listen_metrics_urls).unwrap_or_default(),
             client_urls,
             http_urls: given(&flags.listen_client_http_urls).unwrap_or_default(),
+            has_open_peer_port: false,
             has_https_peers: false,
             tls: None,
             warnings: Vec::new(),
@@ -102,6 +105,7 @@ impl Deployment {
         let own = deployment.configure_addresses(flags)?;
         deployment.configure_credentials(flags, own.as_ref())?;
         deployment.settings.check().map_err(|error| error.to_string())?;
+        deployment.default_credentials(flags)?;
         if !holds_member(deployment.dir()) {
             check_vacant(deployment.dir())?;
             if deployment.settings.peers.is_empty() {
@@ -123,6 +127,24 @@ impl Deployment {
         self.has_https_peers
     }
 
+    /// Returns the protections of the client ports, which a restart must keep.
+    pub(crate) fn protections(&self, flags: &Flags) -> Protections {
+        let given = &flags.clients;
+        let has_https = self.client_urls.iter().chain(&self.http_urls).any(|url| url.is_https);
+        let all = [
+            ("--trusted-ca-file", given.trusted_ca_file.is_some()),
+            ("--client-crl-file", given.client_crl_file.is_some()),
+            ("--client-cert-allowed-hostname", !given.policy.client_names().is_empty()),
+            ("--cert-file", given.cert_file.is_some()),
+            ("an https client URL", has_https),
+            ("--host-whitelist", flags.http.restricts_hosts()),
+        ];
+        Protections {
+            flags: all.into_iter().filter_map(|(flag, is_on)| is_on.then_some(flag)).collect(),
+            may_drop: given.drop_protections == Some(true),
+        }
+    }
+
     fn configure_clients(&mut self, flags: &Flags) -> Result<(), String> {
         let given = &flags.clients;
         let authority = given.trusted_ca_file.clone();
@@ -130,10 +152,14 @@ impl Deployment {
             return Err("--client-cert-auth needs --trusted-ca-file".to_owned());
         }
 
-        if authority.is_some() {
-            let open = self.client_urls.iter().chain(&self.http_urls).filter(|url| !url.is_https);
-            let warning = |url| format!("{url} is not https, so its clients need no certificate");
-            self.warnings.extend(open.map(warning));
+        let mut urls = self.client_urls.iter().chain(&self.http_urls);
+        if authority.is_some()
+            && let Some(url) = urls.find(|url| !url.is_https && !url.is_loopback())
+        {
+            return Err(format!(
+                "{url} would serve other machines without the certificate that --trusted-ca-file \
+                 requires: make it https, or move it to loopback"
+            ));
         }
 
         if let Some(url) = self.http_urls.iter().find(|url| self.client_urls.contains(url)) {
@@ -153,6 +179,10 @@ impl Deployment {
             let revocations = given.client_crl_file.clone();
             self.tls =
                 Some(TlsFiles { key_pair, authority, revocations, policy: given.policy.clone() });
+        } else if authority.is_some() || given.cert_file.is_some() {
+            return Err("--cert-file and --trusted-ca-file protect only https URLs: use one in \
+                        --listen-client-urls, or remove those flags"
+                .to_owned());
         }
 
         if flags.advertise_client_urls.is_none() {
@@ -235,6 +265,11 @@ impl Deployment {
         if let (Some(authority), Some(certificate), Some(key)) =
             (given.peer_trusted_ca_file, given.peer_cert_file, given.peer_key_file)
         {
+            if matches!(self.settings.credentials, Some(Credentials::Secret(_))) {
+                return Err("--peer-cert-file and a secret (PAXOS_SECRET, PAXOS_SECRET_FILE) are \
+                            both given: remove one of them"
+                    .to_owned());
+            }
             self.settings.credentials =
                 Some(Credentials::Certificates { authority, certificate, key });
         }
@@ -250,36 +285,47 @@ impl Deployment {
             matches!(self.settings.credentials, Some(Credentials::Certificates { .. }))
                 || (given.peer_auto_tls == Some(true) && own.is_some_and(|own| own.is_https));
         match own {
-            Some(own) if own.is_https && !self.has_https_peers() => {
-                return Err(format!(
-                    "{own} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
-                ));
-            }
+            Some(own) if own.is_https && !self.has_https_peers() => Err(format!(
+                "{own} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            )),
             Some(own) if !own.is_https && self.has_https_peers() => {
-                return Err(format!("with peer certificates, {own} must be an https URL"));
+                Err(format!("with peer certificates, {own} must be an https URL"))
             }
-            Some(_) | None => {}
+            Some(_) | None => Ok(()),
         }
+    }
 
+    /// Gives the public secret to a member without credentials, unless that undoes the protection of
+    /// its client ports.
+    fn default_credentials(&mut self, flags: &Flags) -> Result<(), String> {
         let settings = &mut self.settings;
         let public = PUBLIC_SECRET.parse::<Secret>().expect("the text is long and varied enough");
-        if settings.credentials.is_some() {
+        if let Some(credentials) = &settings.credentials {
             // Lets a cluster that started without a secret get one by a restart. A member accepts
             // it only while another one uses it, but an empty node would accept it from anyone.
-            if settings.dir.as_deref().is_some_and(holds_member) {
+            if matches!(credentials, Credentials::Secret(_))
+                && settings.dir.as_deref().is_some_and(holds_member)
+            {
                 settings.previous_secret.get_or_insert(public);
             }
             return Ok(());
         }
 
         settings.credentials = Some(public.into());
-        if !settings.listen.as_deref().is_some_and(|listen| Url::http(listen).is_loopback()) {
-            self.warnings.push(
-                "anyone who can reach the peer port can join the cluster: use peer certificates, or \
-                 set PAXOS_SECRET_FILE"
-                    .to_owned(),
-            );
+        if settings.listen.as_deref().is_some_and(|listen| Url::http(listen).is_loopback()) {
+            return Ok(());
         }
+
+        let remedy = "give every member the same PAXOS_SECRET_FILE, or --peer-cert-file, \
+                      --peer-key-file and --peer-trusted-ca-file";
+        if flags.clients.trusted_ca_file.is_some() {
+            return Err(format!(
+                "clients need a certificate, but anyone could get the data through the peer port: \
+                 {remedy}"
+            ));
+        }
+        self.has_open_peer_port = true;
+        self.warnings.push(format!("the peer port has no authentication: {remedy}"));
         Ok(())
     }
 }

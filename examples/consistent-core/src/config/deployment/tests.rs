@@ -66,7 +66,7 @@ fn variables_and_single_dashes_mean_the_same_as_flags() {
 fn auto_tls_needs_no_files_and_allowed_peer_names_reach_the_library() {
     let line = "--auto-tls --listen-client-urls=https://a:1 --peer-auto-tls --listen-peer-urls=https://a:2";
     let member = deployment(line).unwrap();
-    assert!(member.has_https_peers() && member.warnings[0].contains("can join"));
+    assert!(member.has_https_peers() && member.warnings[0].contains("no authentication"));
     assert!(matches!(member.tls.unwrap().key_pair, KeyPair::SelfSigned { .. }));
 
     let member = deployment(&format!("{KUBEADM} --peer-cert-allowed-hostname=a,b")).unwrap();
@@ -88,6 +88,8 @@ fn flags_that_do_not_fit_together_are_refused() {
         ("--listen-peer-urls=https://a:1", "--peer-cert-file"),
         ("--listen-peer-urls=http://0.0.0.0:1", "--initial-advertise-peer-urls"),
         ("--peer-cert-file=a --peer-key-file=b --peer-trusted-ca-file=c", "https"),
+        ("--cert-file=a --key-file=b", "only https URLs"),
+        ("--trusted-ca-file=a", "only https URLs"),
         ("--name=c --initial-cluster=a=http://a:1", "does not list"),
         ("--name=a --initial-cluster=a=http://a:1,b=https://b:1", "same scheme"),
         ("--name=a --initial-cluster=a=http://a:1,a=http://b:1", "only one"),
@@ -104,7 +106,37 @@ fn flags_that_do_not_fit_together_are_refused() {
 fn open_peer_port_is_reported_unless_it_is_on_loopback() {
     assert_eq!(deployment("run").unwrap().warnings, [""; 0]);
     let open = deployment("--listen-peer-urls=http://10.0.0.1:2380").unwrap();
-    assert!(open.warnings[0].contains("can join"));
+    assert!(open.warnings[0].contains("no authentication"));
+}
+
+#[test]
+fn client_certificates_leave_no_other_way_in_from_another_machine() {
+    let certified = |more: &str| {
+        let tls = "--cert-file=a --key-file=b --trusted-ca-file=c --listen-client-urls=https://a:1";
+        deployment(&format!("{tls}{more}"))
+    };
+
+    certified(",http://127.0.0.1:2").unwrap();
+    for (more, expected) in [
+        (",http://a:2", "http://a:2 would serve"),
+        (" --listen-client-http-urls=http://0.0.0.0:2", "http://0.0.0.0:2 would serve"),
+        (" --listen-peer-urls=http://a:2", "through the peer port"),
+        (" --listen-peer-urls=https://a:2 --peer-auto-tls", "through the peer port"),
+    ] {
+        let error = certified(more).unwrap_err();
+        assert!(error.contains(expected), "{more}: {error}");
+    }
+}
+
+#[test]
+fn secrets_that_do_not_fit_the_flags_are_refused() {
+    for (line, variable, expected) in
+        [(KUBEADM, "PAXOS_SECRET", "both given"), ("run", "PAXOS_PREVIOUS_SECRET", "new `secret`")]
+    {
+        let settings = Settings::default().with_vars([(variable, Secret::generate_text())]);
+        let error = Deployment::new(&flags(line, &[]).unwrap(), settings.unwrap()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[test]

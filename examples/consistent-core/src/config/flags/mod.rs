@@ -127,6 +127,10 @@ pub(crate) struct ClientTls {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(crate) auto_tls: Option<bool>,
+    /// Serves clients with fewer protections than at the last start
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub(crate) drop_protections: Option<bool>,
     #[command(flatten)]
     pub(crate) policy: Policy,
 }

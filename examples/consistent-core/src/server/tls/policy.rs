@@ -100,7 +100,7 @@ impl Policy {
         Ok(suites)
     }
 
-    pub(super) fn client_names(&self) -> Vec<ServerName<'static>> {
+    pub(crate) fn client_names(&self) -> Vec<ServerName<'static>> {
         let names = self.client_cert_allowed_hostname.iter().flat_map(|names| &names.0);
         names.map(|name| name.0.clone()).collect()
     }

@@ -26,4 +26,4 @@ pub use self::error::StoreError;
 pub use self::handover::{Layout, Placer};
 pub use self::hosted::{Hosted, Network, Options};
 pub use self::overview::{HostRow, Overview, ShardRow, SplitRow};
-pub use self::store::{Page, Scratch, Session, Store};
+pub use self::store::{Page, Scratch, Session, Snapshot, Store};

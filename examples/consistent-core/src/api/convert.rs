@@ -27,11 +27,11 @@ fn key(key: Bytes) -> Result<Bytes, Status> {
     if key.is_empty() { Err(fault::no_key()) } else { Ok(key) }
 }
 
-pub(crate) fn range(request: wire::RangeRequest, options: &Options) -> Result<Range, Status> {
+pub(crate) fn range(request: wire::RangeRequest) -> Result<Range, Status> {
     let span = Span::new(key(request.key)?, request.range_end);
     let is_defined =
         (0..=2).contains(&request.sort_order) && (0..=4).contains(&request.sort_target);
-    if options.strict_validation && !is_defined {
+    if !is_defined {
         return Err(fault::invalid_sort());
     }
 
@@ -88,21 +88,21 @@ pub(crate) fn delete(request: wire::DeleteRangeRequest) -> Result<Delete, Status
 }
 
 pub(crate) fn txn(request: wire::TxnRequest, options: &Options) -> Result<Txn, Status> {
-    let txn = nested(request, options.max_txn_ops, options)?;
+    let txn = nested(request, options.max_txn_ops)?;
     txn.check().map_err(|_| fault::duplicate_key())?;
     Ok(txn)
 }
 
 /// Converts a transaction with at most `width_max` comparisons, or operations in one branch. Nested
 /// transactions get the width that it leaves.
-fn nested(request: wire::TxnRequest, width_max: usize, options: &Options) -> Result<Txn, Status> {
+fn nested(request: wire::TxnRequest, width_max: usize) -> Result<Txn, Status> {
     let width = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = width_max.checked_sub(width).ok_or_else(fault::too_many_ops)?;
     let op = |op: wire::RequestOp| match op.request {
-        Some(Request::RequestRange(request)) => range(request, options).map(Op::Range),
+        Some(Request::RequestRange(request)) => range(request).map(Op::Range),
         Some(Request::RequestPut(request)) => put(request).map(Op::Put),
         Some(Request::RequestDeleteRange(request)) => delete(request).map(Op::Delete),
-        Some(Request::RequestTxn(request)) => nested(request, left, options).map(Op::Txn),
+        Some(Request::RequestTxn(request)) => nested(request, left).map(Op::Txn),
         None => Err(fault::refused(Refusal::NoSuchKey)),
     };
 

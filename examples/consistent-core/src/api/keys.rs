@@ -130,7 +130,7 @@ pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<Range
     }
 
     let freshness = if serializable { Freshness::Serializable } else { Freshness::Linearizable };
-    match single(&member, Op::Range(convert::range(request, &member.options)?), freshness).await? {
+    match single(&member, Op::Range(convert::range(request)?), freshness).await? {
         Response::ResponseRange(answer) => {
             let revision = answer.header.map_or(0, |header| header.revision);
             Ok(RangeResponse { header: Some(member.header(Revision(revision))), ..answer })

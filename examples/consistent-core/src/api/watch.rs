@@ -124,7 +124,7 @@ impl Session {
         match request.request_union {
             Some(WatchRequestUnion::CreateRequest(request)) => {
                 let id = (request.watch_id != 0).then_some(WatchId(request.watch_id));
-                match interest(&request, self.member.options.strict_validation) {
+                match interest(&request) {
                     Ok(interest) => self.subscription.create(id, interest),
                     Err(why) => self.subscription.reject(why),
                 }
@@ -176,15 +176,15 @@ async fn catch_up(member: &Member, subscription: &Subscription) -> Result<(), St
     Ok(())
 }
 
-fn interest(request: &WatchCreateRequest, is_strict: bool) -> Result<Interest, Rejected> {
-    if is_strict && request.start_revision < 0 {
+fn interest(request: &WatchCreateRequest) -> Result<Interest, Rejected> {
+    if request.start_revision < 0 {
         return Err(Rejected::NegativeRevision);
     }
 
     // An empty key means `\0`, the smallest valid key. Copying frees the receive buffer.
     let key = if request.key.is_empty() { &[0] } else { &request.key[..] };
     let span = Span::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
-    if is_strict && !span.contains(key) {
+    if !span.contains(key) {
         return Err(Rejected::EmptyRange);
     }
 

@@ -54,8 +54,7 @@ pub(crate) struct Options {
     #[arg(alias = "experimental-watch-progress-notify-interval")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) watch_progress_notify_interval: Duration,
-    /// Refuse undefined sort options, negative watch revisions, empty watch ranges, a second learner
-    /// and most calls to a learner, as etcd does
+    /// Refuse a second learner and most calls to a learner, as etcd does
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = false, default_missing_value = "true")]
     pub(crate) strict_validation: bool,

@@ -126,12 +126,7 @@ struct EmptyComparisons {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_are_stricter_only_when_set() {
-    let options = Options {
-        max_request_bytes: Some(1000),
-        max_txn_ops: 2,
-        strict_validation: true,
-        ..Options::default()
-    };
+    let options = Options { max_request_bytes: Some(1000), max_txn_ops: 2, ..Options::default() };
 
     let default = Core::start(2).await;
     let strict = Core::start_with(2, &options).await;
@@ -149,19 +144,27 @@ async fn limits_are_stricter_only_when_set() {
 
     let huge = EmptyComparisons { compare: vec![(); 500_000] };
     assert_eq!(txn(&lenient, huge).await.unwrap_err().message(), TOO_MANY_OPS);
-    for (client, is_strict) in [(lenient, false), (client, true)] {
-        let sorted = range(&client, RangeRequest { sort_order: 7, ..get("k") }).await;
-        assert_eq!(sorted.is_err(), is_strict);
-        let mut watching = client.watch().await.unwrap();
-        assert_eq!(create(&mut watching, prefix("k", "", -1)).await.canceled, is_strict);
-        let empty = create(&mut watching, prefix("k", "k", 0)).await;
-        let reason = if is_strict { "mvcc: watcher range is empty" } else { "" };
-        assert_eq!((empty.canceled, &*empty.cancel_reason), (is_strict, reason));
-        client.put("k", "v").await.unwrap();
-    }
 
     default.end().await;
     strict.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undefined_sorts_and_invalid_watches_are_refused() {
+    let core = Core::start(1).await;
+    let client = core.client(0).await;
+    for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5)] {
+        let request = RangeRequest { sort_order, sort_target, ..get("k") };
+        assert_eq!(range(&client, request).await.unwrap_err().code(), Code::InvalidArgument);
+    }
+
+    let mut watching = client.watch().await.unwrap();
+    assert!(create(&mut watching, prefix("k", "", -1)).await.canceled);
+    for end in ["k", "a"] {
+        let empty = create(&mut watching, prefix("k", end, 0)).await;
+        assert_eq!((empty.canceled, &*empty.cancel_reason), (true, "mvcc: watcher range is empty"));
+    }
+    core.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

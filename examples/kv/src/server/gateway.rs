@@ -18,6 +18,7 @@ use resp_server::scan::{Filter, PAGE_KEYS};
 use crate::limits::{CONTENTION_TIMEOUT, LONG_REPLY_BYTES_MAX};
 use crate::server::backend::{Backend, Executed, Failure};
 use crate::store::claims::Turn;
+use crate::store::keyspace::Listing;
 use crate::store::op::{Command, Moment, Op, Outcome, Query, Read};
 
 /// The pauses of a command whose keys are held.
@@ -98,26 +99,36 @@ impl<B: Backend> Gateway<B> {
         Ok(self.read(vec![read]).await?.outcomes.pop().expect("the first read is executed"))
     }
 
-    /// Returns the keys that pass a filter. Each page is a snapshot, but the whole is not.
-    pub(crate) async fn keys(&self, filter: &Filter) -> Result<Vec<Bytes>, Failure> {
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        let mut cursor = 0;
-        loop {
-            let page = self.read_one(Read::Scan { cursor, count: PAGE_KEYS }).await?;
-            let Outcome::Page(keys, next) = page else { unreachable!("a scan returns a page") };
-            for key in keys.into_iter().filter(|key| filter.accepts(key, "string")) {
-                bytes += key.len() + size_of::<Reply>();
-                found.push(key);
-            }
+    pub(crate) async fn listing(&self) -> Result<Box<Listing>, Failure> {
+        let Outcome::Listing(listing) = self.read_one(Read::Listing).await? else {
+            unreachable!("that is the outcome of this read");
+        };
+        Ok(listing)
+    }
 
-            if bytes > LONG_REPLY_BYTES_MAX {
-                return Err(Failure::long_reply());
-            }
-            if next == 0 {
-                return Ok(found);
-            }
-            cursor = next;
+    pub(crate) async fn keys(&self, filter: &Filter) -> Result<Vec<Bytes>, Failure> {
+        passing_keys(&*self.listing().await?, filter).await
+    }
+}
+
+/// Returns the keys that pass a filter, and lets other tasks run meanwhile.
+pub(crate) async fn passing_keys(
+    listing: &Listing,
+    filter: &Filter,
+) -> Result<Vec<Bytes>, Failure> {
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    for (index, key) in listing.keys().enumerate() {
+        if filter.accepts(key, "string") {
+            bytes += key.len() + size_of::<Reply>();
+            found.push(key.clone());
+        }
+        if bytes > LONG_REPLY_BYTES_MAX {
+            return Err(Failure::long_reply());
+        }
+        if (index + 1).is_multiple_of(PAGE_KEYS) {
+            tokio::task::yield_now().await;
         }
     }
+    Ok(found)
 }

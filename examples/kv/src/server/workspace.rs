@@ -13,10 +13,10 @@ use resp_server::script::NOT_IN_SCRIPTS;
 use crate::limits::WORKSPACE_BYTES_MAX;
 use crate::server::backend::{Backend, Executed, Failure};
 use crate::server::command::{self, Deferred, Request, Shape};
-use crate::server::gateway::{Gateway, new_ticket};
+use crate::server::gateway::{Gateway, new_ticket, passing_keys};
 use crate::store::Store;
 use crate::store::claims::Turn;
-use crate::store::keyspace::Entry;
+use crate::store::keyspace::{Entry, Listing};
 use crate::store::op::{Moment, Op, Outcome, Read, Refusal, Watched, Write};
 
 /// The memory that a loaded key takes besides its name and value.
@@ -30,6 +30,8 @@ pub(crate) struct Scratch<B> {
     store: Store,
     loaded: BTreeMap<Bytes, Option<Entry>>,
     loaded_bytes: usize,
+    /// What the first `KEYS` found. The commit checks that no loaded key has changed since before it.
+    listing: Option<Box<Listing>>,
 }
 
 /// Returns whether an operation can run on a scratch store, which lacks most keys.
@@ -110,6 +112,7 @@ impl<B: Backend> Workspace for Scratch<B> {
             store: Store::at(start),
             loaded: BTreeMap::new(),
             loaded_bytes: 0,
+            listing: None,
         };
         keys.into_iter().zip(outcomes).for_each(|(key, outcome)| scratch.add(key, outcome));
         Ok(scratch)
@@ -121,7 +124,11 @@ impl<B: Backend> Workspace for Scratch<B> {
 
     async fn run(&mut self, (op, shape): &(Op, Shape)) -> Result<Reply, Failure> {
         if let Shape::Keys(filter) = shape {
-            let mut keys = BTreeSet::from_iter(self.gateway.keys(filter).await?);
+            let listing = match &mut self.listing {
+                Some(listing) => listing,
+                none => none.insert(self.gateway.listing().await?),
+            };
+            let mut keys = BTreeSet::from_iter(passing_keys(listing, filter).await?);
             keys.retain(|key| !self.loaded.contains_key(key));
             keys.extend(self.loaded.keys().filter(|key| self.store.entry(key).is_some()).cloned());
             return Ok(shape.reply(Outcome::Page(keys.into_iter().collect(), 0)));

@@ -85,7 +85,35 @@ pub(crate) struct Keyspace {
     pub(crate) metadata: Metadata,
 }
 
+/// The keys at one moment. It shares its memory with the store, so taking one does not hold up writes.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    entries: Map<Entry>,
+    writes: u64,
+    clock: u64,
+}
+
+impl Listing {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> + Send {
+        let pairs = self.entries.tables_from(0).flat_map(|table| table.iter().map(|pair| &**pair));
+        pairs.filter(|(_, entry)| self.clock <= entry.deadline).map(|(key, _)| key)
+    }
+}
+
+/// A store has one state at each moment.
+impl PartialEq for Listing {
+    fn eq(&self, other: &Self) -> bool {
+        (self.writes, self.clock) == (other.writes, other.clock)
+    }
+}
+
+impl Eq for Listing {}
+
 impl Keyspace {
+    pub(crate) fn listing(&self) -> Listing {
+        Listing { entries: self.entries.clone(), writes: self.writes, clock: self.metadata.clock }
+    }
+
     pub(crate) fn is_live(&self, entry: &Entry) -> bool {
         self.metadata.clock <= entry.deadline
     }

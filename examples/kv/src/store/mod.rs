@@ -206,6 +206,7 @@ impl Store {
             Read::Load(key) => Outcome::Entry(self.0.get(key).cloned().map(Box::new)),
             Read::Moment => Outcome::Moment(self.moment()),
             Read::Scan { cursor, count } => self.scan(*cursor, *count),
+            Read::Listing => Outcome::Listing(Box::new(self.0.listing())),
         }
     }
 

@@ -9,7 +9,7 @@ use resp_server::expiry::{Expiry, Requirement};
 use serde::{Deserialize, Serialize};
 
 use crate::store::claims::Turn;
-use crate::store::keyspace::Entry;
+use crate::store::keyspace::{Entry, Listing};
 
 /// A command in the replicated log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -83,6 +83,9 @@ pub enum Read {
         cursor: u64,
         count: usize,
     },
+    /// Returns all keys. It never leaves the process.
+    #[serde(skip)]
+    Listing,
 }
 
 /// The precondition of a `SET`.
@@ -175,6 +178,8 @@ pub enum Outcome {
     Moment(Moment),
     /// Keys, and the next cursor or zero.
     Page(Vec<Bytes>, u64),
+    #[serde(skip)]
+    Listing(Box<Listing>),
 }
 
 impl Outcome {
@@ -188,6 +193,7 @@ impl Outcome {
             | Self::Entry(None)
             | Self::Moment(_)
             | Self::Page(..)
+            | Self::Listing(_)
             | Self::Done
             | Self::Integer(_)
             | Self::Value(None)
@@ -204,7 +210,7 @@ impl Read {
                 slice::from_ref(key)
             }
             Self::Exists(keys) | Self::MGet(keys) => keys,
-            Self::DbSize | Self::Moment | Self::Scan { .. } => &[],
+            Self::DbSize | Self::Moment | Self::Scan { .. } | Self::Listing => &[],
         }
     }
 }

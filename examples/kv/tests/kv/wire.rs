@@ -338,3 +338,27 @@ fn a_stop_during_a_pipeline_answers_every_write_that_was_applied() {
     server.stop(BUFFERS_BYTES_MAX);
     assert_eq!(store.lock().unwrap().keys(), replies);
 }
+
+#[test]
+fn keys_reads_one_state_while_a_key_moves() {
+    let server = Server::start();
+    let mut client = server.client();
+    let filler: Vec<_> = (0..5000).map(|number| format!("k{number}")).collect();
+    client.say(&format!("MSET moving0 v {} v", filler.join(" v "))).unwrap();
+
+    let mut mover = server.client();
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(move || {
+            for step in 0..300 {
+                let writes = [format!("DEL moving{step}"), format!("SET moving{} v", step + 1)];
+                for request in ["MULTI", &writes[0], &writes[1], "EXEC"] {
+                    mover.say(request).unwrap();
+                }
+            }
+        });
+        while !moving.is_finished() {
+            let found = client.say("KEYS moving*").unwrap();
+            assert!(matches!(&found, Answer::Array(keys) if keys.len() == 1), "{found:?}");
+        }
+    });
+}

@@ -95,8 +95,11 @@ impl Shard {
             .filter(|(key, _)| span.contains(key))
             .try_for_each(|lock| check_lock(at, lock))?;
 
-        let count = i64::try_from(self.table.count(span)).expect("the keys fit in memory");
-        Ok(Reply::Outcomes(vec![Outcome::Integer(count)], self.clock()))
+        let (count, newest) = self.table.count(span, at);
+        let count = i64::try_from(count).expect("the keys fit in memory");
+        // A row without a history was written by the horizon.
+        let revealed = newest.max(self.header.horizon).max(self.extension.merged);
+        Ok(Reply::Outcomes(vec![Outcome::Integer(count)], revealed))
     }
 
     fn scan(

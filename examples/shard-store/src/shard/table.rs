@@ -9,6 +9,7 @@ use paxos::sharding::placement::Span;
 
 use super::row::{Entry, Row, VERSION_BYTES};
 use crate::key::{Database, Key};
+use crate::op::{Action, Outcome};
 use crate::value::Patch;
 
 /// The memory of an entry in one of the sets, and that of a list's item, besides their data.
@@ -73,14 +74,28 @@ impl Table {
         (self.bytes + self.history_bytes) / 4 * 5 + entries * ENTRY_BYTES + self.items * ITEM_BYTES
     }
 
-    /// Counts the existing keys in a span of one database. It visits only those outside the span.
-    pub(super) fn count(&self, span: &Span) -> usize {
+    /// Counts the keys that existed at `at` in a span of one database. Also returns the time of the
+    /// newest version up to then, among the rows that have a history. It visits only those rows,
+    /// and the ones outside the span.
+    pub(super) fn count(&self, span: &Span, at: Timestamp) -> (usize, Timestamp) {
         let database = Database::of(&span.start);
         let before = Span { end: Some(span.start.clone()), ..database.span() };
         let after = span.end.clone().map(|start| Span { start, ..database.span() });
 
         let outside = after.iter().chain([&before]).flat_map(|span| self.entries_in(span));
-        self.keys[database as usize] - outside.filter(|entry| entry.row().exists()).count()
+        let mut count =
+            self.keys[database as usize] - outside.filter(|entry| entry.row().exists()).count();
+
+        let mut newest = self.forgotten;
+        for key in self.expiry.iter().map(|(_, entry)| entry.key()).filter(|key| span.contains(key))
+        {
+            let row = self.row(key);
+            let (mut draft, written) = row.read(at);
+            count += usize::from(draft.run(&Action::Kind) != Outcome::Nil);
+            count -= usize::from(row.exists());
+            newest = newest.max(written);
+        }
+        (count, newest)
     }
 
     /// Returns the keys whose deadlines are before this millisecond.

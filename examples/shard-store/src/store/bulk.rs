@@ -8,11 +8,11 @@ use paxos::sharding::placement::Span;
 use paxos::types::cluster::GroupId;
 
 use super::read::unexpected;
-use super::{Backoff, Session, Setback, Store};
+use super::snapshot::{Seen, newest};
+use super::{Backoff, Page, Session, Setback, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
-use crate::key::Database;
-use crate::op::Outcome;
+use crate::op::{Action, Outcome};
 use crate::shard::{Command, Query, Reply};
 
 /// A shard whose clock is further ahead of the hosts' is reported. Snapshots lead by less.
@@ -20,43 +20,74 @@ pub(crate) const AHEAD_MAX: Duration = Duration::from_secs(3);
 /// A skip must leave about ten years of timestamps.
 const TIME_LEFT_MIN: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// One state of a span, which [`Store::scan_at`] reads in any number of pages.
+#[derive(Clone, Copy, Debug)]
+pub struct Snapshot {
+    pub(super) at: Timestamp,
+    /// Keys whose deadlines are before this millisecond are left out.
+    pub(super) millis: u64,
+    /// The number of its keys, including expired ones that are not deleted yet.
+    pub keys: i64,
+}
+
 impl<E: Environment> Store<E> {
-    /// Counts a database's keys, or returns `None` below level 1. The count reflects every write
-    /// that has been answered, but it is not a snapshot: it may include part of a concurrent one.
-    pub async fn count(
+    /// Fixes the state of a span within one database. Rule K8 then holds for all of its pages,
+    /// however long they take, because its shards accept no more versions up to its time.
+    pub async fn snapshot(
         &self,
         session: &mut Session,
-        database: Database,
-    ) -> Result<Option<i64>, StoreError> {
-        if !self.0.env.allows_current_reads() {
-            return Ok(None);
-        }
-
+        span: &Span,
+    ) -> Result<Snapshot, StoreError> {
         let floor = session.floor;
-        let work = self.retry(|backoff| self.try_count(database, floor, backoff));
-        self.answer(session, StoreError::Unavailable, work).await.map(Some)
+        let millis = self.millis();
+        let work = self.retry(|backoff| async move {
+            let parts = self.divide(span)?;
+            let groups: Vec<_> = parts.iter().map(|(group, _)| *group).collect();
+            let count = |at| self.count(&parts, at, backoff);
+            self.read_snapshot(&groups, floor, backoff, count).await
+        });
+        let (at, keys) = self.answer(session, StoreError::Unavailable, work).await?;
+        Ok(Snapshot { at, millis, keys })
     }
 
-    async fn try_count(
+    async fn count(
         &self,
-        database: Database,
-        floor: Timestamp,
+        parts: &[(GroupId, Span)],
+        at: Timestamp,
         backoff: Backoff,
-    ) -> Result<(i64, Timestamp), Setback> {
-        let at = self.now()?.latest.max(floor);
-        let counts = self.divide(&database.span())?.into_iter().map(|(group, span)| async move {
-            let reply = self.read_shard(group, &Query::Count(at, span), at, backoff).await?;
-            if let Reply::Outcomes(outcomes, clock) = &reply
+    ) -> Result<((Timestamp, i64), Seen), Setback> {
+        let counts = parts.iter().map(|(group, span)| async move {
+            let reply =
+                self.read_shard(*group, &Query::Count(at, span.clone()), at, backoff).await?;
+            if let Reply::Outcomes(outcomes, written) = &reply
                 && let [Outcome::Integer(count)] = outcomes[..]
             {
-                return Ok((count, *clock));
+                return Ok((count, (*group, *written)));
             }
             Err(unexpected(&reply))
         });
 
-        let counts = try_join_all(counts.collect::<Vec<_>>()).await?;
-        let revealed = counts.iter().map(|(_, clock)| *clock).fold(at, Ord::max);
-        Ok((counts.iter().map(|(count, _)| count).sum(), revealed))
+        let (counts, seen): (Vec<_>, Seen) =
+            try_join_all(counts.collect::<Vec<_>>()).await?.into_iter().unzip();
+        Ok(((at, counts.iter().sum()), seen))
+    }
+
+    /// Like [`Store::scan`], for a part of a snapshot's span. It fails once a shard has dropped
+    /// the versions that the snapshot needs.
+    pub async fn scan_at(
+        &self,
+        session: &mut Session,
+        snapshot: Snapshot,
+        span: &Span,
+        limit: usize,
+        action: &Action,
+    ) -> Result<Page, StoreError> {
+        let work = self.retry(|backoff| async move {
+            let (page, seen) = self.read_page(span, limit, action, snapshot.at, backoff).await?;
+            Ok((page, newest(&seen)))
+        });
+        let mut page = self.answer(session, StoreError::Unavailable, work).await?;
+        self.drop_expired(session, &mut page, snapshot.millis).await.map(|()| page)
     }
 
     /// Deletes the keys of a span that can be deleted a shard at a time. It leaves locked keys,

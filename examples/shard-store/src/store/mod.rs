@@ -31,6 +31,7 @@ use paxos::types::cluster::GroupId;
 
 use self::advance::Advances;
 pub(crate) use self::bulk::AHEAD_MAX;
+pub use self::bulk::Snapshot;
 use self::contention::Reservation;
 use self::queue::Queue;
 pub use self::scratch::Scratch;

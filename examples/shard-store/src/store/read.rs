@@ -135,7 +135,7 @@ impl<E: Environment> Store<E> {
         self.read_snapshot(&groups, floor, backoff, read).await
     }
 
-    async fn read_page(
+    pub(super) async fn read_page(
         &self,
         span: &Span,
         limit: usize,

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 use resp_server::expiry::{Expiry, Requirement};
 use resp_server::jobs::Verdict;
 use resp_server::limits::WORKSPACE_BYTES_MAX;
 
 use super::expiry::{as_date, take_deadline};
-use super::{Session, Store};
+use super::{Page, Session, Snapshot, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
@@ -96,6 +97,9 @@ pub struct Scratch<E> {
     bytes: usize,
     /// The number of requests to the shards. The outcomes of a single one are consistent.
     reads: usize,
+    /// The state in which it has listed keys. The commit checks that those which it has used have
+    /// not changed since, so that all its reads are of that state.
+    listed: Option<Snapshot>,
 }
 
 impl<E: Environment> Store<E> {
@@ -119,6 +123,7 @@ impl<E: Environment> Store<E> {
             copies: BTreeMap::new(),
             bytes: 0,
             reads: 0,
+            listed: None,
         };
         if let Err(error) = scratch.load(keys).await {
             scratch.abandon();
@@ -136,11 +141,6 @@ impl<E: Environment> Store<E> {
 }
 
 impl<E: Environment> Scratch<E> {
-    /// Returns the store.
-    pub fn store(&self) -> &Store<E> {
-        &self.store
-    }
-
     /// Returns its time, in milliseconds since 1970.
     pub fn date(&self) -> u64 {
         self.now.saturating_add_signed(-self.store.skipped_millis())
@@ -149,6 +149,23 @@ impl<E: Environment> Scratch<E> {
     /// Returns the keys that it has loaded.
     pub fn keys(&self) -> Vec<Key> {
         self.copies.keys().cloned().collect()
+    }
+
+    /// Lists up to `limit` stored keys of a database, from `start` on. All calls must be for the
+    /// same database, and read one state.
+    pub async fn list(
+        &mut self,
+        database: &Span,
+        start: Vec<u8>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let session = &mut Session::default();
+        let snapshot = match self.listed {
+            Some(snapshot) => snapshot,
+            None => *self.listed.insert(self.store.snapshot(session, database).await?),
+        };
+        let rest = Span { start, end: database.end.clone() };
+        self.store.scan_at(session, snapshot, &rest, limit, &Action::Kind).await
     }
 
     /// Loads those of the keys that it lacks, in one request if their values fit.
@@ -254,11 +271,14 @@ impl<E: Environment> Scratch<E> {
 
     /// Commits, unless a key that it used has changed, or one that `watcher` watches.
     pub async fn commit(self, watcher: Option<&Session>) -> Result<Verdict, StoreError> {
-        let Self { store, mut session, copies, reads, .. } = self;
+        let Self { store, mut session, copies, reads, listed, .. } = self;
         let mut whole = Part::default();
         whole.watched.extend(watcher.into_iter().flat_map(|session| session.watched.clone()));
+        let watched_by_client = whole.watched.len();
         for (key, copy) in copies {
             let actions = copy.into_actions().into_iter();
+            let since = listed.filter(|_| actions.len() > 0);
+            whole.watched.extend(since.map(|snapshot| (key.clone(), snapshot.at)));
             whole.ops.extend(actions.map(|action| Op { key: key.clone(), action }));
         }
 
@@ -273,9 +293,10 @@ impl<E: Environment> Scratch<E> {
         store.release(&mut session);
 
         match result {
-            Err(StoreError::Conflict) if whole.watched.is_empty() => Ok(Verdict::Stale),
+            Err(StoreError::Conflict) if watched_by_client == 0 => Ok(Verdict::Stale),
             Err(StoreError::Conflict) => {
                 whole.ops.clear();
+                whole.watched.truncate(watched_by_client);
                 match store.run_write(&mut session, &whole).await {
                     Err(StoreError::Conflict) => Ok(Verdict::WatchFailed),
                     result => result.map(|_| Verdict::Stale).map_err(StoreError::before_writing),

@@ -1,5 +1,7 @@
 //! The commands that page through keys.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use resp_client::{Client, Reply};
 
 use crate::process::{Cluster, check, shown};
@@ -53,4 +55,43 @@ fn scans_return_each_key_once_in_both_databases() {
         FLUSHALL => OK
         SCAN 0 => ['0' []]";
     check(&mut client, script);
+}
+
+#[test]
+fn long_range_keys_count_and_script_each_read_one_state() {
+    const SUM: &str = "local sum = 0 for _, key in ipairs(redis.call('KEYS', '[az]')) do \
+                       sum = sum + redis.call('GET', key) end return sum";
+
+    let cluster = Cluster::started(1);
+    let mut client = cluster.client(1);
+    let filler: Vec<_> = (0..2500).map(|number| format!("k{number}")).collect();
+    check(&mut client, &format!("SELECT 1 => OK\nMSET a 7 {} 0 => OK", filler.join(" 0 ")));
+
+    let is_done = AtomicBool::new(false);
+    let mut mover = cluster.client(1);
+    let replies: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            check(&mut mover, "SELECT 1 => OK");
+            let moves = [["a", "z"], ["z", "a"]].into_iter().cycle();
+            for [from, to] in moves.take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                for request in ["MULTI", &format!("DEL {from}"), &format!("SET {to} 7"), "EXEC"] {
+                    mover.say(request).unwrap();
+                }
+            }
+        });
+        let requests: [&[&str]; 4] =
+            [&["RANGE", "a", ""], &["KEYS", "[az]"], &["DBSIZE"], &["EVAL", SUM, "0"]];
+        let replies = (0..10).map(|_| requests.map(|request| client.call(request))).collect();
+        is_done.store(true, Ordering::Relaxed);
+        replies
+    });
+
+    for replies in replies {
+        let [Reply::Array(range), Reply::Array(keys), count, sum] = replies.map(Result::unwrap)
+        else {
+            panic!("a read has failed");
+        };
+        assert_eq!((range.len(), keys.len()), (2 * 2501, 1));
+        assert_eq!([count, sum], [Reply::Integer(2501), Reply::Integer(7)]);
+    }
 }

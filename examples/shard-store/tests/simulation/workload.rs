@@ -79,7 +79,8 @@ impl Client {
             let _outcome = match self.rng.below(10) {
                 0..2 => self.transfer().await,
                 2 => self.audit().await,
-                3 => self.scan().await,
+                3 if self.rng.chance(500) => self.scan().await,
+                3 => self.scan_in_pages().await,
                 _ => {
                     let length = *self.rng.pick(&[1, 1, 1, 2, 3, 4]);
                     let appends = *self.rng.pick(&[0, 500, 1000]);
@@ -137,6 +138,25 @@ impl Client {
         if page.next.is_none() {
             self.history().balances.push((0..ACCOUNTS).map(of).collect());
         }
+        Ok(())
+    }
+
+    async fn scan_in_pages(&mut self) -> Result<(), StoreError> {
+        let session = &mut Session::default();
+        let mut span = Span { start: account(0).into(), end: Some(account(ACCOUNTS).into()) };
+        let snapshot = self.store.snapshot(session, &span).await?;
+        let mut entries = Vec::new();
+        loop {
+            let page = self.store.scan_at(session, snapshot, &span, 2, &Action::Get).await?;
+            entries.extend(page.entries);
+            let Some(next) = page.next else { break };
+            span.start = next;
+        }
+
+        assert_eq!(snapshot.keys, i64::try_from(entries.len()).unwrap());
+        let find = |number| entries.iter().find(|(key, _)| *key == account(number));
+        let of = |number| balance(number, find(number).map_or(&Outcome::Nil, |(_, found)| found));
+        self.history().balances.push((0..ACCOUNTS).map(of).collect());
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! The commands that page through a span of keys. Each page is a snapshot, but the whole is not.
+//! The commands that read a span of keys. Only `SCAN` and the flushes see more than one state.
 
 use bytes::Bytes;
 use paxos::sharding::placement::Span;
@@ -9,7 +9,7 @@ use resp_server::resp::Reply;
 use resp_server::scan::{Filter, PAGE_KEYS, check_flush, parse_keys, parse_scan, positive};
 use shard_store::key::{self, Database, Key};
 use shard_store::op::{Action, COMMAND_BYTES_MAX, OVERHEAD, Op, Outcome};
-use shard_store::{Session, StoreError};
+use shard_store::{Session, Snapshot, StoreError};
 
 use crate::command::Call;
 use crate::host::Gateway;
@@ -84,7 +84,7 @@ impl Scan {
         gateway: &Gateway,
         session: &mut Session,
     ) -> Result<(Reply, usize), String> {
-        let mut pages = Pages { gateway, session, rest: None };
+        let mut pages = Pages { gateway, session, rest: None, snapshot: None };
         let mut items = Items::default();
         match self {
             Self::Page { database, cursor, count, filter } => {
@@ -97,23 +97,12 @@ impl Scan {
                 return Ok((Reply::Array(vec![cursor, Reply::Array(items.replies)]), items.bytes));
             }
             Self::Keys(span, filter) => {
-                pages.rest = Some(span);
+                pages.fix(span).await?;
                 while let Some(entries) = pages.next(PAGE_KEYS, &Action::Kind).await? {
                     items.add_names(&entries, &filter)?;
                 }
             }
-            Self::Range(span, mut limit) => {
-                pages.rest = Some(span);
-                while limit > 0
-                    && let Some(entries) = pages.next(limit.min(PAGE_KEYS), &Action::Get).await?
-                {
-                    limit -= entries.len();
-                    for (key, outcome) in entries {
-                        items.add(key.len(), Reply::Bulk(key::name(&key)))?;
-                        items.add(outcome.bytes(), string_or_nil(outcome))?;
-                    }
-                }
-            }
+            Self::Range(span, limit) => pages.range(span, limit, &mut items).await?,
             Self::Count(database) => return Ok((Reply::Integer(pages.count(database).await?), 0)),
             Self::Flush(span) => return pages.delete_all(span).await.map(|()| (Reply::OK, 0)),
             Self::SkipTime => {
@@ -144,6 +133,14 @@ impl Items {
         Ok(())
     }
 
+    fn add_values(&mut self, entries: Vec<Entry>) -> Result<(), String> {
+        for (key, outcome) in entries {
+            self.add(key.len(), Reply::Bulk(key::name(&key)))?;
+            self.add(outcome.bytes(), string_or_nil(outcome))?;
+        }
+        Ok(())
+    }
+
     fn add_names(&mut self, entries: &[Entry], filter: &Filter) -> Result<(), String> {
         let mut names = entries.iter().filter_map(|entry| passing_name(filter, entry));
         names.try_for_each(|name| self.add(name.len(), Reply::Bulk(name)))
@@ -157,13 +154,49 @@ struct Pages<'a> {
     session: &'a mut Session,
     /// The part that has not been read.
     rest: Option<Span>,
+    /// Without one, each page is of a new state.
+    snapshot: Option<Snapshot>,
 }
 
 impl Pages<'_> {
+    /// Starts on a span whose pages are all of one state, and returns the number of its keys.
+    async fn fix(&mut self, span: Span) -> Result<i64, String> {
+        let snapshot = self.gateway.hosted.store().snapshot(self.session, &span).await;
+        self.rest = Some(span);
+        Ok(self.snapshot.insert(snapshot.map_err(failure)?).keys)
+    }
+
+    async fn range(
+        &mut self,
+        span: Span,
+        mut limit: usize,
+        items: &mut Items,
+    ) -> Result<(), String> {
+        // Most ranges fit in one page, which asks only the shards that it reaches.
+        self.rest = Some(span.clone());
+        let first = self.next(limit.min(PAGE_KEYS), &Action::Get).await?.unwrap_or_default();
+        if self.rest.is_none() || first.len() == limit {
+            return items.add_values(first);
+        }
+
+        self.fix(span).await?;
+        while limit > 0
+            && let Some(entries) = self.next(limit.min(PAGE_KEYS), &Action::Get).await?
+        {
+            limit -= entries.len();
+            items.add_values(entries)?;
+        }
+        Ok(())
+    }
+
     /// Returns the next page, which may be empty, or `None` after the last.
     async fn next(&mut self, limit: usize, action: &Action) -> Result<Option<Vec<Entry>>, String> {
         let Some(span) = self.rest.take() else { return Ok(None) };
-        let page = self.gateway.hosted.store().scan(self.session, &span, limit, action).await;
+        let store = self.gateway.hosted.store();
+        let page = match self.snapshot {
+            Some(snapshot) => store.scan_at(self.session, snapshot, &span, limit, action).await,
+            None => store.scan(self.session, &span, limit, action).await,
+        };
         let page = page.map_err(failure)?;
         self.rest = page.next.map(|start| Span { start, end: span.end });
         Ok(Some(page.entries))
@@ -202,14 +235,12 @@ impl Pages<'_> {
     }
 
     async fn count(&mut self, database: Database) -> Result<i64, String> {
-        // Keys that fit in one page are counted in one snapshot.
-        let counted =
-            self.gateway.hosted.store().count(self.session, database).await.map_err(failure)?;
-        if let Some(count) = counted.filter(|count| count.unsigned_abs() > PAGE_KEYS as u64) {
-            return Ok(count);
+        // A scan leaves out expired keys.
+        let stored = self.fix(database.span()).await?;
+        if stored.unsigned_abs() > PAGE_KEYS as u64 {
+            return Ok(stored);
         }
 
-        self.rest = Some(database.span());
         let mut count = 0;
         while let Some(entries) = self.next(PAGE_KEYS, &Action::Kind).await? {
             count += i64::try_from(entries.len()).expect("a page is short");

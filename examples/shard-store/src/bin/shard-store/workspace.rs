@@ -41,19 +41,14 @@ impl Workspace {
         Ok(data.shape.reply(outcomes.into_iter(), || self.0.date()))
     }
 
-    /// Lists the stored keys page by page, corrected by the job's own writes.
+    /// Lists the stored keys, corrected by the job's own writes.
     async fn list_keys(&mut self, span: &Span, filter: &Filter) -> Result<Reply, StoreError> {
         let is_wanted = |key: &Key| span.contains(key) && filter.accepts(&key::name(key), "");
         let mut keys = BTreeSet::new();
         let mut bytes = 0;
         let mut next = Some(span.start.clone());
         while let Some(start) = next {
-            let rest = Span { start, end: span.end.clone() };
-            let page = self
-                .0
-                .store()
-                .scan(&mut Session::default(), &rest, PAGE_KEYS, &Action::Kind)
-                .await?;
+            let page = self.0.list(span, start, PAGE_KEYS).await?;
             for key in page.entries.into_iter().map(|(key, _)| key).filter(is_wanted) {
                 bytes += key.len() + size_of::<Reply>();
                 keys.insert(key);

@@ -83,7 +83,7 @@ use crate::types::machine::StateDigest;
 /// Commands stay in the log and states in snapshots, so a new release must read the old ones.
 /// [`crate::Cbor`] lists the changes that are compatible, such as new variants and new fields with
 /// `#[serde(default)]`. An old command must also keep its effect. List a field that you remove
-/// from the state in [`App::REMOVED_FIELDS`].
+/// from the state or a command in [`App::REMOVED_FIELDS`].
 ///
 /// During a rolling upgrade, a command that a reachable member would misread is rejected with the
 /// retryable [`crate::Rejection::Unsupported`]. A new field passes while it holds its default. An
@@ -114,11 +114,12 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The result of a command.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The serialized names of the fields that were removed from the state on purpose, at any depth.
+    /// The serialized names of the fields that were removed from the state or from commands on
+    /// purpose, at any depth.
     ///
-    /// A node refuses a snapshot with data that its state has no place for, because that is also
+    /// A node refuses a snapshot or a command with data that it has no place for, because that is also
     /// what a forgotten `#[serde(alias)]` or a rollback looks like. Data in and below these fields
-    /// is dropped instead. Keep a name for as long as a snapshot or a backup may hold it.
+    /// is dropped instead. Keep a name for as long as a log, a snapshot, a backup or a client may hold it.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// Applies one command and returns its reply. It should return quickly, and must not block.

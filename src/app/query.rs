@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - A node answers every query that it can decode. Another name or an unknown field may be harmless,
-//!   so it only causes a warning.
+//! - A node answers no query of which it would ignore a part. Only the client knows the defaults of
+//!   its fields, so it repeats a refused query without those that hold them.
+//! - Another name may be a client's own declaration of the same query, so it only causes a warning.
 //! - A revised query is shorter, so revisions end.
 
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -22,21 +23,21 @@ use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 /// How a node of release 0.1.5 or earlier refuses the name. Its errors are only texts.
 const NAME_IS_UNREAD: &str = "bytes follow the end of the value";
 
-/// The warnings of one replica. Each is given once, because finding it costs more than the query.
+/// The warning of one replica. It is given once, because finding it costs more than the query.
 #[derive(Default)]
 pub(super) struct Warnings {
     /// Absent until the replica has started.
     pub(super) problems: OnceLock<Problems>,
-    has_other_name: AtomicBool,
-    has_ignored_field: AtomicBool,
+    is_given: AtomicBool,
 }
 
 impl Warnings {
-    fn give(&self, is_given: &AtomicBool, find: impl FnOnce() -> Option<Problem>) {
-        if let Some(problems) = self.problems.get().filter(|_| !is_given.load(Ordering::Relaxed))
+    fn give(&self, find: impl FnOnce() -> Option<Problem>) {
+        if let Some(problems) =
+            self.problems.get().filter(|_| !self.is_given.load(Ordering::Relaxed))
             && let Some(problem) = find()
         {
-            is_given.store(true, Ordering::Relaxed);
+            self.is_given.store(true, Ordering::Relaxed);
             problems.report(problem);
         }
     }
@@ -86,15 +87,17 @@ pub(super) fn decode<Q: Serialize + DeserializeOwned>(
 ) -> Result<Q, CodecError> {
     let (Item(value), Item(name)) = Item::split_first(bytes);
     let (query, may_have_loss) = inspect::decode::<Q>(value, DEFAULT_NESTING_MAX)?;
+    if may_have_loss {
+        compat::check_query(inspect::schema::<Q>(), value).map_err(|lost| {
+            CodecError(format!("{lost}; upgrade this node, or declare that in its query type"))
+        })?;
+    }
 
     // A client of release 0.1.5 or earlier sends no name.
     if !name.is_empty()
         && let Some(sent) = cbor::decode::<Option<String>>(name, DEFAULT_NESTING_MAX)?
     {
-        warnings.give(&warnings.has_other_name, || other_name(&query, &sent));
-    }
-    if may_have_loss {
-        warnings.give(&warnings.has_ignored_field, || ignored_field::<Q>(value));
+        warnings.give(|| other_name(&query, &sent));
     }
     Ok(query)
 }
@@ -110,15 +113,6 @@ fn other_name<Q: Serialize + DeserializeOwned>(query: &Q, sent: &str) -> Option<
          and `#[serde(rename = \"{served}\")]` on the client's type avoids this warning"
     );
     Some(Problem::warning("query_name_differs", cause, remedy))
-}
-
-fn ignored_field<Q: Serialize + DeserializeOwned>(value: &[u8]) -> Option<Problem> {
-    let paths = compat::ignored_in_query(inspect::schema::<Q>(), value)?;
-
-    let cause = format!("a client's query was answered without {paths}, which this release lacks");
-    let remedy = "if the answer depends on that, upgrade this node, and give the query's type \
-                  `#[serde(deny_unknown_fields)]`";
-    Some(Problem::warning("query_field_ignored", cause, remedy))
 }
 
 /// Returns the same query in a form that may meet a node's objection: without its name, or without

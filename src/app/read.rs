@@ -22,8 +22,8 @@ const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.
 ///
-/// A node ignores a field that it lacks, as serde does, and its health warns of that. Give the type
-/// `#[serde(deny_unknown_fields)]` to have such a query refused instead.
+/// A node refuses a query with a field that its own type lacks, unless the field holds its default.
+/// The client gets [`Rejection::Unsupported`].
 pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
     /// The result of the query.
     type Answer: Serialize + DeserializeOwned;

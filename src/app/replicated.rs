@@ -131,6 +131,10 @@ impl<A: App> StateMachine for Replicated<A> {
     type Query = Read<A>;
     type Answer = Answer;
 
+    fn removed_fields() -> &'static [&'static str] {
+        A::REMOVED_FIELDS
+    }
+
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         self.clock = self.clock.max(batch.clock);
         let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);

@@ -31,7 +31,7 @@ impl fmt::Display for Severity {
 }
 
 /// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 24] = [
+const PRIVATE_PROBLEMS: [&str; 23] = [
     "stopped",
     "state_damaged",
     "state_diverged",
@@ -49,7 +49,6 @@ const PRIVATE_PROBLEMS: [&str; 24] = [
     "state_repair",
     "scrub_failed",
     "duplicate_keys",
-    "query_field_ignored",
     "command_panicked",
     "stuck_at_panic",
     "index_unusable",

@@ -206,6 +206,10 @@ impl<A: TableApp> StateMachine for TablesInMemory<A> {
     type Query = Read<View>;
     type Answer = Answer;
 
+    fn removed_fields() -> &'static [&'static str] {
+        A::REMOVED_FIELDS
+    }
+
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let slot = batch.slot.number();
         let millis = batch.clock.millis().max(self.applied.last().map_or(0, |last| last.millis));

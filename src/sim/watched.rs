@@ -68,6 +68,10 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     type Query = M::Query;
     type Answer = M::Answer;
 
+    fn removed_fields() -> &'static [&'static str] {
+        M::removed_fields()
+    }
+
     async fn apply(&mut self, batch: Batch<M::Command>) -> Vec<M::Reply> {
         self.require_complete();
         let slot = batch.slot;

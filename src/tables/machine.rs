@@ -175,6 +175,10 @@ impl<A: TableApp> StateMachine for Tables<A> {
     type Query = Read<View>;
     type Answer = Answer;
 
+    fn removed_fields() -> &'static [&'static str] {
+        A::REMOVED_FIELDS
+    }
+
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
         let foundings = core::mem::take(&mut self.foundings);

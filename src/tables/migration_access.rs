@@ -56,10 +56,6 @@ impl MigrationAccess {
             report.refusal = self.check_raise().err().map(|why| why.to_string());
         }
 
-        report.warnings = pending
-            .iter()
-            .filter_map(|declared| outlook::left_behind(&store.schema, declared))
-            .collect();
         if pending.is_empty() {
             report.warnings.extend(outlook::duplicates(
                 &store.schema,
@@ -87,7 +83,13 @@ impl Migrations for MigrationAccess {
     fn check_raise(&self) -> io::Result<()> {
         let store = self.store()?;
         let view = store.view();
-        History::check(&view.schema, &view.state)?.check_raise(&store.dir, view.level)
+        History::check(&view.schema, &view.state)?.check_raise(&store.dir, view.level)?;
+
+        // New tables must reach their first level, whatever the migrations up to it would do.
+        let is_used = view.state.summary.has_app_rows() || view.founded_level().is_some();
+        let mut later =
+            view.schema.migrations.iter().filter(|declared| is_used && declared.level > view.level);
+        later.try_for_each(|declared| outlook::check_none_is_left_behind(&view.schema, declared))
     }
 
     fn check_automatic_raise(&self) -> io::Result<()> {

@@ -1,7 +1,8 @@
 //! The releases that a group has run, their order, and the fields that their commands had.
 //!
-//! A field that a release does not know was either removed by it or added after it. Only the order
-//! of the releases tells which. The layout is in docs/formats/app.md.
+//! A field that a release does not know was either removed by it or added after it. The order of the
+//! releases cannot tell which, because a rollback may go to one that the group has never run. So a
+//! release lists its removals. The layout is in docs/formats/app.md.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ pub(super) enum Standing {
     /// It is the field's default, so nothing is lost.
     Default,
     /// Only earlier releases have the field.
-    Removed,
+    Earlier,
     /// A later release has the field, or one that cannot be told from this one.
     Needed,
     Unknown,
@@ -43,7 +44,7 @@ pub(super) enum Standing {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Lineage {
     releases: BTreeSet<ReleaseId>,
-    /// Pairs of an earlier and a later release.
+    /// Pairs of an earlier and a later release. One that must list its removals is paired with itself.
     order: BTreeSet<(ReleaseId, ReleaseId)>,
     fields: Vec<Field>,
 }
@@ -60,7 +61,9 @@ impl Lineage {
     /// Records the release that this replica starts with. A new one follows all that are known.
     pub(super) fn start(&mut self, own: ReleaseId) {
         if !self.releases.contains(&own) {
-            self.order.extend(self.releases.iter().map(|earlier| (*earlier, own)));
+            // An empty directory cannot tell whether the release is new to the group.
+            let mark = (!self.releases.is_empty()).then_some(&own);
+            self.order.extend(self.releases.iter().chain(mark).map(|earlier| (*earlier, own)));
             self.releases.insert(own);
             self.forget_oldest(own);
         }
@@ -71,9 +74,20 @@ impl Lineage {
         self.order.contains(&(earlier, later)) && !self.order.contains(&(later, earlier))
     }
 
+    /// Returns whether a release must list its removals. One that first ran under version 0.1.8 or
+    /// earlier need not, because that has already ignored the fields that it lacks.
+    pub(super) fn lists_removals(&self, release: ReleaseId) -> bool {
+        self.order.contains(&(release, release))
+    }
+
     pub(super) fn has_field(&self, release: ReleaseId, path: &str) -> bool {
         let path = path_hash(path);
         self.fields.iter().any(|field| field.path == path && field.releases.contains(&release))
+    }
+
+    pub(super) fn has_default(&self, path: &str) -> bool {
+        let path = path_hash(path);
+        self.fields.iter().any(|field| field.path == path && field.default != 0)
     }
 
     pub(super) fn add_field(&mut self, release: ReleaseId, path: &str, default: Option<u64>) {
@@ -104,7 +118,7 @@ impl Lineage {
         } else if releases().any(|other| other == own || self.order.contains(&(own, other))) {
             Standing::Needed
         } else if releases().any(|other| self.follows(own, other)) {
-            Standing::Removed
+            Standing::Earlier
         } else {
             Standing::Unknown
         }
@@ -120,8 +134,9 @@ impl Lineage {
 
     fn forget_oldest(&mut self, own: ReleaseId) {
         while self.releases.len() > RELEASES_MAX {
-            let successors =
-                |id: &ReleaseId| self.order.iter().filter(|pair| pair.0 == *id).count();
+            let successors = |id: &ReleaseId| {
+                self.order.iter().filter(|pair| pair.0 == *id && pair.1 != *id).count()
+            };
             let others = self.releases.iter().copied().filter(|id| *id != own);
             let oldest = others.max_by_key(successors).expect("there are several releases");
 

@@ -44,6 +44,8 @@ pub(crate) struct Checker {
     pub(crate) release: ReleaseId,
     /// Identifies the command type in this executable.
     program: Option<u64>,
+    /// The names of the fields that this release has removed on purpose.
+    removed: &'static [&'static str],
     lineage: Mutex<Lineage>,
     approved: RwLock<Approved>,
     peers: Mutex<BTreeMap<ReplicaId, ReleaseId>>,
@@ -63,10 +65,15 @@ impl Checker {
             schema,
             release,
             program: None,
+            removed: &[],
             lineage: Mutex::new(lineage),
             approved: RwLock::new(Approved { shapes: Vec::new(), generation: NonZeroU32::MIN }),
             peers: Mutex::default(),
         }
+    }
+
+    pub(crate) fn without_fields(self, removed: &'static [&'static str]) -> Self {
+        Self { removed, ..self }
     }
 
     pub(crate) fn lineage(&self) -> Bytes {
@@ -167,6 +174,17 @@ impl Checker {
         lock(&self.lineage).standing(self.release, &loss.path, loss.digest)
     }
 
+    /// Returns whether this release has given up a field on purpose, if no later release has it.
+    fn has_removed(&self, loss: &Loss, is_of_earlier: bool) -> bool {
+        let name = loss.path.rsplit('.').next();
+        let is_listed =
+            loss.kind != LossKind::Value && name.is_some_and(|name| self.removed.contains(&name));
+        is_listed
+            || is_of_earlier
+                && loss.kind == LossKind::Field
+                && !lock(&self.lineage).lists_removals(self.release)
+    }
+
     /// Checks the commands that a peer of release `sender` wants to propose, and records their
     /// fields. The error says what this release lacks. Rule U6.
     pub(crate) fn check_proposed(
@@ -184,7 +202,7 @@ impl Checker {
             losses.extend(probe::losses(self.schema, &command, &copy));
         }
 
-        losses.retain(|loss| !(is_later && loss.kind == LossKind::Field));
+        losses.retain(|loss| !(is_later && self.has_removed(loss, true)));
         refuse(&losses)
     }
 
@@ -209,16 +227,18 @@ impl Checker {
         }
 
         losses.retain(|loss| match self.standing(loss) {
-            Standing::Removed if loss.kind == LossKind::Field => false,
             Standing::Default => removes_defaults,
             Standing::Needed => true,
-            Standing::Removed | Standing::Unknown => removes_defaults || !loss.is_empty,
+            standing @ (Standing::Earlier | Standing::Unknown) => {
+                !self.has_removed(loss, standing == Standing::Earlier)
+                    && (removes_defaults || !loss.is_empty)
+            }
         });
         refuse(&losses).map(|()| payload.with_commands(commands))
     }
 
     /// Checks a command in the log. Returns whether a value is ignored that other replicas may have
-    /// used, and fails if a later release needs it or it may only have been renamed. Rule U8.
+    /// used, and fails unless this release has removed its field. Rule U8.
     pub(crate) fn check_logged(&self, command: &[u8]) -> Result<bool, CodecError> {
         // Only a command beyond the nesting limit fails here, and no node of this release sends one.
         let Ok(copy) = (self.schema.reencode)(command) else { return Ok(false) };
@@ -226,21 +246,26 @@ impl Checker {
         for loss in probe::losses(self.schema, command, &copy) {
             match self.standing(&loss) {
                 Standing::Default => {}
-                Standing::Removed if loss.kind != LossKind::Field && !loss.is_empty => {
-                    return Err(CodecError(format!(
-                        "this release would lose `{}`, which an earlier release has used. If it was \
-                         renamed, add `#[serde(alias)]`; otherwise keep it declared, or take a \
-                         snapshot with that release first",
-                        loss.path
-                    )));
+                standing @ (Standing::Earlier | Standing::Unknown) => {
+                    // Without a recorded default, an empty value most likely is one.
+                    let is_needed = !loss.is_empty || lock(&self.lineage).has_default(&loss.path);
+                    if is_needed && !self.has_removed(&loss, standing == Standing::Earlier) {
+                        return Err(CodecError(format!(
+                            "this release would ignore `{}`, which another release has used. If \
+                             this is a rollback, run that release, and first take a snapshot and trim \
+                             the log on every member. If the field was renamed, add `#[serde(alias)]`. \
+                             If it was removed on purpose, list it in `REMOVED_FIELDS` or `removed_fields`",
+                            loss.path
+                        )));
+                    }
+                    ignores_value |= !loss.is_empty;
                 }
-                Standing::Removed | Standing::Unknown => ignores_value |= !loss.is_empty,
                 Standing::Needed => {
                     return Err(CodecError(format!(
                         "this release would ignore `{}`, which a later release has used; run that \
                          release, and take a snapshot and trim the log on every member before \
                          rolling back. If this release removes \
-                         the field on purpose, increase its `level`",
+                         the field on purpose, list it in `REMOVED_FIELDS` and increase its `level`",
                         loss.path
                     )));
                 }
@@ -250,11 +275,12 @@ impl Checker {
     }
 }
 
-/// Names the parts of a query that this release ignores, if there are any.
+/// Fails with an objection if this release ignores a part of a query.
 #[cfg(feature = "service")]
-pub(crate) fn ignored_in_query(schema: Schema, query: &[u8]) -> Option<String> {
-    let copy = (schema.reencode)(query).ok()?;
-    paths_of(&probe::losses(schema, query, &copy))
+pub(crate) fn check_query(schema: Schema, query: &[u8]) -> Result<(), String> {
+    // A node need not be able to serialize its queries.
+    let Ok(copy) = (schema.reencode)(query) else { return Ok(()) };
+    refuse(&probe::losses(schema, query, &copy))
 }
 
 /// Returns whether every command is valid CBOR, so that some release may be able to decode it.
@@ -265,13 +291,12 @@ pub(crate) fn is_well_formed(payload: &Payload) -> bool {
 
 /// Fails with an objection that names the losses, if there are any.
 fn refuse(losses: &BTreeSet<Loss>) -> Result<(), String> {
-    paths_of(losses).map_or(Ok(()), |paths| Err(truncated(format!("{paths} would be lost"))))
-}
-
-fn paths_of(losses: &BTreeSet<Loss>) -> Option<String> {
     let mut paths: Vec<_> = losses.iter().map(|loss| loss.path.as_str()).collect();
     paths.dedup();
-    (!paths.is_empty()).then(|| format!("`{}`", paths.join("`, `")))
+    if paths.is_empty() {
+        return Ok(());
+    }
+    Err(truncated(format!("`{}` would be lost", paths.join("`, `"))))
 }
 
 fn truncated(mut objection: String) -> String {

@@ -190,9 +190,17 @@ fn old_name_passes_only_with_an_alias() {
 }
 
 #[test]
-fn removed_field_is_ignored_unless_an_old_member_requires_it() {
+fn removed_field_is_ignored_only_if_it_is_listed_and_no_old_member_requires_it() {
     let (old, new) = rollout();
-    assert_eq!(ask(&old, &new, &encode(&old::Command::Shrink { required: 1 })), Ok(()));
+    let payload = encode(&old::Command::Shrink { required: 1 });
+    assert!(ask(&old, &new, &payload).unwrap_err().contains("`Shrink.required`"));
+    assert!(new.check_remote(&payload, true).is_err());
+    assert!(new.check_logged(&payload.bytes).unwrap_err().0.contains("`REMOVED_FIELDS`"));
+
+    let new = new.without_fields(&["required"]);
+    assert_eq!(ask(&old, &new, &payload), Ok(()));
+    assert_eq!(new.check_remote(&payload, true), Ok(encode(&Command::Shrink {})));
+    assert_eq!(new.check_logged(&payload.bytes), Ok(true));
     assert_guarded(&Command::Limit(Some(1)), &Command::Shrink {}, "`required`");
 }
 
@@ -202,9 +210,40 @@ fn higher_level_tells_a_removal_from_a_rollback() {
     let payload = encode(&Command::Deposit(item(3)));
     new.shapes(&payload).unwrap();
 
-    let third = |level| Checker::new(old.schema, level, &new.lineage());
+    let third = |level| Checker::new(old.schema, level, &new.lineage()).without_fields(&["fee"]);
     assert!(third(0).check_logged(&payload.bytes).is_err());
     assert_eq!(third(1).check_logged(&payload.bytes), Ok(true));
+}
+
+#[test]
+fn rollback_to_a_release_that_never_ran_stops_at_any_value_but_the_default() {
+    let first = start::<Command>(&[]);
+    let [free, usual, dear] = [0, 5, 9].map(|fee| encode(&Command::Deposit(item(fee))));
+    first.shapes(&usual).unwrap();
+
+    let rolled_back = start::<old::Command>(&first.lineage());
+    for checker in [start::<old::Command>(&rolled_back.lineage()), rolled_back] {
+        assert_eq!(checker.check_logged(&usual.bytes), Ok(false));
+        assert!(checker.check_logged(&free.bytes).is_err());
+        assert!(checker.check_logged(&dear.bytes).is_err());
+    }
+    assert!(start::<old::Command>(&[]).check_logged(&dear.bytes).is_err());
+}
+
+#[test]
+fn removal_that_0_1_8_has_recorded_needs_no_listing() {
+    let first = start::<Command>(&[]);
+    let payload = encode(&Command::Deposit(item(3)));
+    first.shapes(&payload).unwrap();
+
+    // That version pairs no release with itself.
+    let mut stored = start::<old::Command>(&first.lineage()).lineage().to_vec();
+    stored[12] &= !1;
+    stored[13] &= !2;
+    let upgraded = start::<old::Command>(&stored);
+    let joiner = start::<old::Command>(&[]);
+    upgraded.merge(ReplicaId::new(4), joiner.release, &joiner.lineage());
+    assert_eq!(upgraded.check_logged(&payload.bytes), Ok(true));
 }
 
 #[test]
@@ -261,7 +300,7 @@ fn stored_lineage_keeps_its_format() {
     checker.shapes(&encode(&item(3))).unwrap();
     assert_eq!(
         format!("{:x}", checker.lineage()),
-        "010202004b962a84cbfdcc9100013920fac7000000000269fe1a17007dc89202"
+        "010202004b962a84cbfdcc9100033920fac7000000000269fe1a17007dc89202"
     );
 }
 

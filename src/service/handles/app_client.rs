@@ -69,7 +69,8 @@ impl<A: AppType> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`crate::AppNode::execute`], for all commands together.
+    /// As [`crate::AppNode::execute`], for all commands together. If tables refuse or skip some of them,
+    /// the others still apply, and the error is [`ClientError::PartlyApplied`].
     pub async fn execute_all(
         &self,
         commands: Vec<A::Request>,

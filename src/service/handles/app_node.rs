@@ -95,7 +95,8 @@ impl<A: AppType> AppNode<A> {
     ///
     /// # Errors
     ///
-    /// As [`AppNode::execute`], for all commands together.
+    /// As [`AppNode::execute`], for all commands together. If tables refuse or skip some of them,
+    /// the others still apply, and the error is [`ClientError::PartlyApplied`].
     pub async fn execute_all(
         &self,
         commands: Vec<A::Request>,

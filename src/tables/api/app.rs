@@ -69,8 +69,8 @@ pub trait TableApp: 'static {
     /// The migrations, in the order in which they run. Once one has ended, put a [`Retired`](crate::tables::Retired) in its place.
     const MIGRATIONS: &'static [&'static dyn Migration] = &[];
 
-    /// The serialized names of the fields that were removed from values on purpose, at any depth. A
-    /// node does not start if a row has data in any other unknown field.
+    /// The serialized names of the fields that were removed from values or commands on purpose, at any
+    /// depth. A node refuses a row or a command with data in any other unknown field.
     ///
     /// A table's name exempts that table from the checks at startup. Its rows are kept. A node
     /// logs a warning if it drops a table with rows in the start that adds another, as a rename would.

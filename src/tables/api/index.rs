@@ -152,7 +152,7 @@ impl<I: Key, K: Key, V: Value> AnyIndex for Index<I, K, V> {
         let mut keys = Table::<I, ()>::new(self.name).declare(&[]);
         keys.prefix[0] = ENTRY;
         keys.types = TypeId::of::<Self>();
-        keys.order = KeyOrder::of_index::<I>();
+        keys.order = KeyOrder::of_index::<I, K>();
         (keys, &self.table)
     }
 
@@ -241,9 +241,10 @@ impl<'a, I: Key, K: Key, V: Value> IndexView<'a, I, K, V> {
     /// Returns the rows that have this key in the index.
     pub fn get(&self, key: &(impl AsKey<I> + ?Sized)) -> Rows<'a, K, V> {
         let start = self.view.encode_bound(self.keys, key);
-        self.view.check_prefix(self.keys, &start);
+        let within = starting_with(start.clone());
+        self.view.check_order(self.keys, &within, self.table);
 
-        let rows = self.view.rows(self.keys, starting_with(start.clone()));
+        let rows = self.view.rows(self.keys, within);
         rows.of_index(self.table, Some(start.into()))
     }
 

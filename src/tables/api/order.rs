@@ -1,34 +1,32 @@
-//! Notices ranges whose result is not the one that the key's `Ord` gives.
+//! Refuses ranges whose result is not the one that the key's `Ord` gives.
 //!
 //! Rows are in the order of their keys' bytes, and must stay so, because replicas and releases have
-//! to agree on every range. The checks therefore change no result. They fail a test, and warn on a
-//! running node.
+//! to agree on every range. Each bound is compared with its neighbours, and each returned key with
+//! the one before. That would miss a wrong first row, so more keys are read if made-up keys of the
+//! type do not all sort as their bytes do.
 //!
-//! If a table's keys are in the order of `Ord`, and a range's bounds fit between their neighbours,
-//! the range is right. So each new key and each bound is compared with its neighbours.
+//! # Invariants
+//!
+//! - A refusal depends only on the build, the rows and the range. It can therefore count as a panic,
+//!   which the log skips only if no other build has answered the command. Rule H26.
 
 use core::any::type_name;
 use core::cmp::Ordering;
 use core::ops::{Bound, RangeBounds as _};
-use core::sync::atomic::{self, AtomicBool};
 use std::panic::catch_unwind;
 
 use bytes::Bytes;
 
 use super::key::{self, Key};
-use super::schema::{Declared, starting_with};
+use super::schema::{Declared, starting_with, unsupported};
 use super::view::View;
-use crate::base::problem::Problem;
 use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{Bounds, PREFIX_BYTES};
 
-/// The most keys that one check reads outside tests.
+/// The most keys that one check reads from each end, outside tests.
 const CHECKED_KEYS_MAX: usize = 256;
 /// The longest start of a key that is compared with a prefix.
 const CUT_BYTES_MAX: usize = 128;
-
-const REMEDY: &str = "use `paxos::tables::Timestamp` for times and `Amount` for decimals in a key, \
-    and `#[derive(Ord)]` for its structs; move stored rows to a new table (docs/tables.md, \"Keys\")";
 
 /// The types, apart from primitives, whose bytes are known to sort as they do.
 const SORTED_TYPES: [&str; 7] = [
@@ -45,11 +43,8 @@ const SORTED_TYPES: [&str; 7] = [
 #[derive(Debug)]
 pub(crate) struct KeyOrder {
     compare: fn(&[u8], &[u8]) -> Option<Ordering>,
-    /// Whether the first stored keys have been compared.
-    is_sampled: AtomicBool,
-    /// Whether two keys were found whose bytes sort otherwise.
-    has_conflict: AtomicBool,
-    is_reported: AtomicBool,
+    /// The number of keys from each end that are checked before a range is read.
+    checked_keys: usize,
 }
 
 /// Compares two keys by `Ord`, unless the type cannot read or compare them.
@@ -64,13 +59,9 @@ fn compare_entries<I: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
     catch_unwind(|| Some(decode(a)?.cmp(&decode(b)?))).ok().flatten().filter(|order| order.is_ne())
 }
 
-fn is_set(flag: &AtomicBool) -> bool {
-    flag.load(atomic::Ordering::Relaxed)
-}
-
-/// Sets a flag, and returns whether it was clear.
-fn set(flag: &AtomicBool) -> bool {
-    !flag.swap(true, atomic::Ordering::Relaxed)
+/// Compares two entries by their derived keys, and then by those of their rows.
+fn compare_whole_entries<I: Key, K: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
+    compare_entries::<I>(a, b).or_else(|| compare::<(I, K)>(a, b))
 }
 
 fn key_of(bound: &Bound<Bytes>) -> Option<&Bytes> {
@@ -86,33 +77,43 @@ impl KeyOrder {
         let mut names = type_name::<K>().split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         let is_sorted = names.all(|name| !name.contains("::") || SORTED_TYPES.contains(&name));
 
-        (!is_sorted).then(|| Self {
-            compare: compare::<K>,
-            is_sampled: AtomicBool::new(false),
-            has_conflict: AtomicBool::new(false),
-            is_reported: AtomicBool::new(false),
-        })
-    }
-
-    pub(crate) fn of_index<I: Key>() -> Option<Self> {
-        Some(Self { compare: compare_entries::<I>, ..Self::of::<I>()? })
-    }
-
-    /// Returns whether two keys sort alike by their bytes and by `Ord`, and remembers a conflict.
-    fn agrees(&self, a: &[u8], b: &[u8]) -> bool {
-        let agrees = (self.compare)(a, b).is_none_or(|order| order == a.cmp(b));
-        if !agrees {
-            set(&self.has_conflict);
+        if is_sorted {
+            return None;
         }
-        agrees
+
+        // The type's code may panic on a made-up key.
+        let is_safe = cfg!(panic = "unwind");
+        let mut samples = if is_safe { key::samples::<K>(&[0; PREFIX_BYTES]) } else { Vec::new() };
+        samples.sort_unstable();
+        samples.dedup();
+
+        let mut order = Self { compare: compare::<K>, checked_keys: 0 };
+        if samples.len() < 2 {
+            order.checked_keys = 2;
+        } else if !order.are_sorted(&samples) {
+            order.checked_keys = CHECKED_KEYS_MAX;
+        }
+        Some(order)
     }
 
-    fn are_sorted(&self, mut keys: impl Iterator<Item = Bytes>) -> bool {
-        let first = keys.next();
-        first.is_none_or(|first| {
-            keys.try_fold(first, |previous, key| self.agrees(&previous, &key).then_some(key))
-                .is_some()
-        })
+    pub(crate) fn of_index<I: Key, K: Key>() -> Option<Self> {
+        let own = Self::of::<I>().map(|order| order.checked_keys);
+        match Self::of::<K>().map_or(0, |order| order.checked_keys) {
+            0 => Some(Self { compare: compare_entries::<I>, checked_keys: own? }),
+            of_rows => Some(Self {
+                compare: compare_whole_entries::<I, K>,
+                checked_keys: of_rows.max(own.unwrap_or(0)),
+            }),
+        }
+    }
+
+    /// Returns whether two keys sort alike by their bytes and by `Ord`.
+    fn agrees(&self, a: &[u8], b: &[u8]) -> bool {
+        (self.compare)(a, b).is_none_or(|order| order == a.cmp(b))
+    }
+
+    fn are_sorted(&self, keys: &[impl AsRef<[u8]>]) -> bool {
+        keys.is_sorted_by(|a, b| self.agrees(a.as_ref(), b.as_ref()))
     }
 
     /// Returns whether `key` stays equal when `prefix` replaces its start, as 1.5 may replace 1.50.
@@ -134,130 +135,117 @@ impl KeyOrder {
 }
 
 impl View {
-    /// Compares a new key with its neighbours in memory, which in a unit test are all rows.
-    pub(crate) fn compare_new_key(&self, table: &Declared, key: &Bytes) {
-        let Some(order) = table.order.as_ref().filter(|order| !is_set(&order.has_conflict)) else {
-            return;
-        };
-
-        let (first, last) = table.bounds();
-        for layer in &self.state.layers {
-            let mut before = layer.changes().range((first.clone(), Bound::Excluded(key.clone())));
-            let mut after = layer.changes().range((Bound::Excluded(key.clone()), last.clone()));
-            for (neighbour, _) in before.next_back().into_iter().chain(after.next()) {
-                order.agrees(neighbour, key);
-            }
-        }
-    }
-
-    /// Checks a range, whose bounds are whole keys or open.
-    pub(crate) fn check_range(&self, table: &Declared, range: &Bounds) {
-        let Some(order) = self.order_to_check(table) else { return };
+    /// Checks a range of the keys `within`. Its own bounds are whole keys or open.
+    pub(crate) fn check_range(&self, table: &Declared, range: &Bounds, within: &Bounds) {
+        let Some(order) = &table.order else { return };
 
         let (first, last) = table.bounds();
         let bounds = || [&range.0, &range.1].into_iter().filter_map(key_of);
+        let mut keys = Vec::new();
         for bound in bounds() {
-            let before = (first.clone(), Bound::Excluded(bound.clone()));
-            let after = (Bound::Included(bound.clone()), last.clone());
-            let below = self.keys(before, End::Back).next();
-            let above = self.keys(after, End::Front).next();
-            for neighbour in below.iter().chain(&above) {
-                for bound in bounds() {
-                    order.agrees(neighbour, bound);
-                }
+            keys.extend(self.next_key((first.clone(), Bound::Excluded(bound.clone())), End::Back));
+            keys.extend(self.next_key((Bound::Included(bound.clone()), last.clone()), End::Front));
+        }
+        let bounds_fit = keys.iter().all(|key| bounds().all(|bound| order.agrees(key, bound)));
+        let count = if bounds_fit { order.checked_keys } else { CHECKED_KEYS_MAX };
+
+        if count > 0 && bounds().next().is_some() {
+            keys.extend(self.ends(table.bounds(), count));
+            if keys.iter().any(|key| order.is_within(key, range) == Some(!range.contains(key))) {
+                self.refuse_order(table);
             }
         }
-
-        // A node cannot afford to read the whole table, so it warns of every such range.
-        if is_set(&order.has_conflict)
-            && (!self.schema.is_under_test || self.range_differs(table, order, range))
-        {
-            self.report_order(table, order);
-        }
+        self.check_ends(table, within, count);
     }
 
     /// Checks the order of the keys with a prefix, and that no key outside starts with an equal one.
     pub(crate) fn check_prefix(&self, table: &Declared, prefix: &[u8]) {
-        let Some(order) = self.order_to_check(table) else { return };
-        let is_under_test = self.schema.is_under_test;
-        if !is_under_test && !is_set(&order.has_conflict) {
-            return;
-        }
+        let Some(order) = &table.order else { return };
 
-        let (first, last) = table.bounds();
         let bounds = starting_with(prefix.to_vec());
-        let end = key_of(&bounds.1).map_or(last.clone(), |end| Bound::Included(end.clone()));
-        let below = self.keys((first, Bound::Excluded(prefix.to_vec().into())), End::Back).next();
-        let above = self.keys((end, last), End::Front).next();
-        let misses_key = below.iter().chain(&above).any(|key| order.starts_with_equal(key, prefix));
+        if order.checked_keys == CHECKED_KEYS_MAX || self.schema.is_under_test {
+            let (first, last) = table.bounds();
+            let end = key_of(&bounds.1).map_or(last.clone(), |end| Bound::Included(end.clone()));
+            let below = self.next_key((first, Bound::Excluded(prefix.to_vec().into())), End::Back);
+            let above = self.next_key((end, last), End::Front);
+            if below.iter().chain(&above).any(|key| order.starts_with_equal(key, prefix)) {
+                self.refuse_order(table);
+            }
+        }
+        self.check_ends(table, &bounds, order.checked_keys);
+    }
 
-        let limit = if is_under_test { usize::MAX } else { CHECKED_KEYS_MAX };
-        let keys = self.keys(bounds, End::Front).take(limit);
-        if misses_key || is_set(&order.has_conflict) && !order.are_sorted(keys) {
-            self.report_order(table, order);
+    /// Checks the order of some keys of a table or an index, which differ only in keys of `varying`.
+    pub(crate) fn check_order(&self, table: &Declared, within: &Bounds, varying: &Declared) {
+        if let Some(order) = &varying.order {
+            self.check_ends(table, within, order.checked_keys);
         }
     }
 
     /// Checks two keys that a scan has returned one after the other.
     pub(crate) fn check_successive(&self, table: &Declared, previous: &[u8], key: &[u8]) {
-        if let Some(order) = self.order_to_check(table)
-            && !order.agrees(previous, key)
+        if table.order.as_ref().is_some_and(|order| !order.agrees(previous, key)) {
+            self.refuse_order(table);
+        }
+    }
+
+    fn check_ends(&self, table: &Declared, within: &Bounds, count: usize) {
+        if let Some(order) = table.order.as_ref().filter(|_| count > 0)
+            && !order.are_sorted(&self.ends(within.clone(), count))
         {
-            self.report_order(table, order);
+            self.refuse_order(table);
         }
     }
 
-    /// Returns `None` if there is nothing to find. The first call samples the stored keys, because a
-    /// restart forgets the conflicts that insertions have shown.
-    fn order_to_check<'a>(&self, table: &'a Declared) -> Option<&'a KeyOrder> {
-        let order = table.order.as_ref().filter(|order| !is_set(&order.is_reported))?;
-        if !is_set(&order.is_sampled) && set(&order.is_sampled) {
-            order.are_sorted(self.keys(table.bounds(), End::Front).take(CHECKED_KEYS_MAX));
-        }
-        Some(order)
+    fn next_key(&self, bounds: Bounds, end: End) -> Option<Bytes> {
+        self.or_unwind(self.state.scan(bounds).next_key(end))
     }
 
-    fn keys(&self, bounds: Bounds, end: End) -> impl Iterator<Item = Bytes> {
+    /// Returns this many keys from each end, in order. A test gets all keys.
+    fn ends(&self, bounds: Bounds, count: usize) -> Vec<Bytes> {
+        let count = if self.schema.is_under_test { usize::MAX } else { count };
         let mut scan = self.state.scan(bounds);
-        core::iter::from_fn(move || self.or_unwind(scan.next_key(end)))
-    }
-
-    /// Reads the whole table, and returns whether `Ord` gives other keys or another order.
-    fn range_differs(&self, table: &Declared, order: &KeyOrder, range: &Bounds) -> bool {
-        let keys = || self.keys(table.bounds(), End::Front);
-        let is_misplaced = |key: Bytes| order.is_within(&key, range) == Some(!range.contains(&key));
-        keys().any(is_misplaced) || !order.are_sorted(keys().filter(|key| range.contains(key)))
+        let [mut front, back] = [End::Front, End::Back].map(|end| {
+            let keys = core::iter::from_fn(|| self.or_unwind(scan.next_key(end)));
+            keys.take(count).collect::<Vec<_>>()
+        });
+        front.extend(back.into_iter().rev());
+        front
     }
 
     #[cold]
-    fn report_order(&self, table: &Declared, order: &KeyOrder) {
-        let cause = |names: &[&str]| {
-            format!(
-                "ranges of the tables {names:?} can miss rows or return them out of order, because \
-                 their keys are stored as they serialize, which does not sort as their `Ord` does"
-            )
-        };
-        assert!(!self.schema.is_under_test, "{}; {REMEDY}", cause(&[table.name]));
-
-        if let Some(dir) = self.dir.as_ref().filter(|_| set(&order.is_reported)) {
-            let is_reported = |table: &&Declared| {
-                table.order.as_ref().is_some_and(|order| is_set(&order.is_reported))
-            };
-            let indexes = self.schema.indexes.iter().map(|index| &index.keys);
-            let tables = self.schema.tables.iter().chain(indexes).filter(is_reported);
-            let names: Vec<_> = tables.map(|table| table.name).collect();
-            dir.report_problem(Problem::warning("key_order", cause(&names), REMEDY));
-        }
+    fn refuse_order(&self, table: &Declared) {
+        let cause = format!(
+            "ranges of {:?} can miss rows or return them out of order, because keys are stored as they \
+             serialize, and these do not sort as their `Ord` does; use `rev` for a descending order, \
+             `Timestamp` for times, `Amount` for decimals and `#[derive(Ord)]` for structs, and move \
+             stored rows to a new table (docs/tables.md, \"Keys\")",
+            table.name
+        );
+        assert!(!self.schema.is_under_test, "{cause}");
+        self.or_fail::<()>(Err(unsupported(cause)));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::KeyOrder;
-    use super::key::{Amount, Timestamp};
+    use core::cmp::Reverse;
+    use std::net::IpAddr;
+
+    use rust_decimal::Decimal;
+
+    use super::key::{Amount, Key, Timestamp};
+    use super::{CHECKED_KEYS_MAX, KeyOrder};
+
+    fn checked_keys<K: Key>() -> Option<usize> {
+        KeyOrder::of::<K>().map(|order| order.checked_keys)
+    }
 
     #[test]
-    fn own_types_of_keys_need_no_checks() {
-        assert!(KeyOrder::of::<(Amount, Timestamp)>().is_none());
+    fn only_types_that_sort_otherwise_pay_for_further_keys() {
+        assert_eq!(checked_keys::<(Amount, Timestamp)>(), None);
+        assert_eq!(checked_keys::<(IpAddr, Result<Vec<u8>, char>, Amount)>(), Some(0));
+        assert_eq!(checked_keys::<(Timestamp, Option<Reverse<u8>>)>(), Some(CHECKED_KEYS_MAX));
+        assert_eq!(checked_keys::<(Decimal, String)>(), Some(CHECKED_KEYS_MAX));
     }
 }

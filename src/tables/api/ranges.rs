@@ -21,7 +21,7 @@ impl View {
     ///
     /// # Panics
     ///
-    /// In a test, it panics if `Ord` would give other rows or another order. See [`Key`].
+    /// Panics if `Ord` would give other rows or another order. See [`Key`].
     pub fn range<K: Key, V: Value>(
         &self,
         table: Table<K, V>,
@@ -74,11 +74,14 @@ impl View {
     }
 
     pub(crate) fn rows_in<'a, K, V>(&'a self, keys: &'a Declared, range: Bounds) -> Rows<'a, K, V> {
-        self.check_range(keys, &range);
-
         let or = |bound, outermost| if bound == Bound::Unbounded { outermost } else { bound };
         let (first, last) = keys.bounds();
-        self.rows(keys, (or(range.0, first), or(range.1, last)))
+        let own = keys.order.is_some().then(|| range.clone());
+        let within = (or(range.0, first), or(range.1, last));
+        if let Some(own) = own {
+            self.check_range(keys, &own, &within);
+        }
+        self.rows(keys, within)
     }
 
     pub(crate) fn rows_with_prefix<'a, K, V>(
@@ -98,7 +101,9 @@ impl View {
     ) -> Rows<'a, K, V> {
         let mut start = self.encode_bound(keys, text);
         start.truncate((start.len() - key::TEXT_END_BYTES).max(PREFIX_BYTES));
-        self.rows(keys, starting_with(start))
+        let within = starting_with(start);
+        self.check_order(keys, &within, keys);
+        self.rows(keys, within)
     }
 
     pub(crate) fn rows<'a, K, V>(&'a self, keys: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
@@ -108,6 +113,7 @@ impl View {
             indexed: None,
             start: None,
             scan: self.state.scan(bounds),
+            is_checked: keys.order.is_some(),
             passed: [None, None],
             types: PhantomData,
         }
@@ -125,7 +131,9 @@ pub struct Rows<'a, K, V> {
     /// What precedes each `K`, if that is more than the prefix of `keys`.
     start: Option<Bytes>,
     scan: Scan<'a>,
-    /// The last key from each [`End`], if the order of the keys is checked.
+    /// Whether the order of the keys is checked.
+    is_checked: bool,
+    /// The last key from each [`End`], for that check.
     passed: [Option<Bytes>; 2],
     types: PhantomData<fn() -> (K, V)>,
 }
@@ -161,6 +169,11 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
         Self { indexed: Some(table), start, ..self }
     }
 
+    /// For a caller that reads all rows in any order.
+    pub(crate) fn unordered(self) -> Self {
+        Self { is_checked: false, ..self }
+    }
+
     pub(crate) fn next_encoded_key(&mut self) -> Option<Bytes> {
         self.view.or_unwind(self.scan.next_key(End::Front))
     }
@@ -183,7 +196,7 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
     fn read(&mut self, end: End) -> Option<(K, V)> {
         let view = self.view;
         let (key, mut row) = self.next_match(end)?;
-        if self.keys.order.is_some()
+        if self.is_checked
             && let Some(previous) = self.passed[end as usize].replace(key.clone())
         {
             view.check_successive(self.keys, &previous, &key);

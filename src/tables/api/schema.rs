@@ -382,7 +382,7 @@ pub(crate) struct Schema {
     pub(crate) droppable: Vec<String>,
     /// Those of them that only the setting `drop_fields` names. Their data is deleted at once.
     pub(crate) given_up: Vec<String>,
-    /// Whether a range that differs from `Ord` panics.
+    /// Whether a range is checked against all rows, and fails the test if it differs from `Ord`.
     pub(crate) is_under_test: bool,
 }
 

@@ -146,10 +146,7 @@ impl Transaction {
         }
 
         let NewRow { key, names, row } = new;
-        let table = &self.schema.tables[position];
-        self.compare_new_key(table, &key);
-
-        let table = table.name;
+        let table = self.schema.tables[position].name;
         let sample = &key[PREFIX_BYTES..];
         let samples = self.state.summary.tables.get(table).map(|table| &table.sample_keys);
         let is_sample = sample.len() <= SAMPLE_KEY_BYTES_MAX
@@ -187,14 +184,15 @@ impl Transaction {
         self.remove_all(self.declared(table).position, keys)
     }
 
-    /// Reads all rows in order, removes those for which `keep` returns false, and returns their number.
+    /// Reads all rows in their stored order, removes those for which `keep` returns false, and returns their number.
     pub fn retain<K: Key, V: Value>(
         &mut self,
         table: Table<K, V>,
         mut keep: impl FnMut(&K, &V) -> bool,
     ) -> u64 {
         let declared = self.declared(table);
-        let removed = self.range(table, ..).filter(|(key, value)| !keep(key, value));
+        let rows = self.rows::<K, V>(declared, declared.bounds()).unordered();
+        let removed = rows.filter(|(key, value)| !keep(key, value));
         let keys =
             removed.map(|(key, _)| self.or_unwind(declared.encode_key(&key)).0.into()).collect();
         self.remove_all(declared.position, keys)

@@ -1,10 +1,10 @@
-//! Tells a trial of migrations what the next raise would mean for the unique indexes.
+//! Tells what the next raise would mean for the unique indexes.
 
 use std::io;
 
 use crate::tables::api::duplicates::KeyRuns;
 use crate::tables::api::migration::DeclaredMigration;
-use crate::tables::api::schema::Schema;
+use crate::tables::api::schema::{Schema, unsupported};
 use crate::tables::storage::state::State;
 
 const LISTED_KEYS_MAX: u64 = 100;
@@ -35,9 +35,12 @@ pub(crate) fn duplicates(schema: &Schema, state: &State, level: u32) -> io::Resu
     Ok(warnings)
 }
 
-/// Warns if a move takes the rows to a table with fewer unique indexes.
-pub(crate) fn left_behind(schema: &Schema, declared: &DeclaredMigration) -> Option<String> {
-    let target = declared.target?;
+/// Refuses a move that takes the rows to a table with fewer unique indexes.
+pub(crate) fn check_none_is_left_behind(
+    schema: &Schema,
+    declared: &DeclaredMigration,
+) -> io::Result<()> {
+    let Some(target) = declared.target else { return Ok(()) };
     let unique_in = |table| -> Vec<_> {
         let indexes = schema.unique_indexes(declared.level).filter(|index| index.table == table);
         indexes.map(|index| index.keys.name).collect()
@@ -45,12 +48,15 @@ pub(crate) fn left_behind(schema: &Schema, declared: &DeclaredMigration) -> Opti
 
     let old = unique_in(declared.source);
     let new = unique_in(target);
-    (new.len() < old.len()).then(|| {
-        format!(
-            "the migration {:?} moves the rows from a table with the unique indexes {old:?} to {:?}, \
-             which has {new:?}; indexes do not move, so declare them on the new table too",
-            declared.migration.name(),
-            schema.tables[target].name
-        )
-    })
+    if new.len() >= old.len() {
+        return Ok(());
+    }
+    Err(unsupported(format!(
+        "the migration {:?} moves the rows from a table with the unique indexes {old:?} to {:?}, \
+         which has {new:?}; indexes do not move, so go back to the previous release, and then \
+         declare them on the new table too, or end them with `.until({})`",
+        declared.migration.name(),
+        schema.tables[target].name,
+        declared.level
+    )))
 }

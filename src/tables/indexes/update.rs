@@ -76,7 +76,6 @@ impl Transaction {
             is_consistent &= self.put(index.keys.name, key.clone(), None, None);
         }
         for (key, entry) in new.into_iter().filter(|(key, _)| lacks(&old, key)) {
-            self.compare_new_key(&index.keys, &key);
             is_consistent &= !self.put(index.keys.name, key, Some(entry), None);
         }
         is_consistent

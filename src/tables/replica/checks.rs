@@ -7,7 +7,7 @@ use std::io;
 
 use paxos_core::ids::Slot;
 
-use super::record::{LINE_START, level_in, read_record};
+use super::record::{LINE_START, RETIRED_START, level_in, read_record};
 use crate::base::long_work::LongWork;
 use crate::base::problem::Problem;
 use crate::operations::backup::state_files::{MIGRATION_NAMES, TABLE_NAMES};
@@ -47,6 +47,7 @@ pub(crate) fn check_at_startup(
             history.check_has_retired(level_in(&levels))?;
         }
         check_none_is_dropped(schema, &levels, &history)?;
+        check_ended_are_listed(schema, &levels, &history)?;
     }
 
     check_rows(schema, &state, database.fingerprints())?;
@@ -200,6 +201,25 @@ fn check_none_is_dropped(schema: &Schema, earlier: &str, history: &History<'_>) 
         }
     }
     Ok(())
+}
+
+/// Refuses a release that forgets a migration which the previous one has listed. Only data that has
+/// had the migration can tell, and other data would skip it unnoticed.
+fn check_ended_are_listed(schema: &Schema, earlier: &str, history: &History<'_>) -> io::Result<()> {
+    let parse = |line: &str| -> Option<(String, u32)> {
+        let rest = line.strip_prefix(LINE_START).or_else(|| line.strip_prefix(RETIRED_START))?;
+        serde_json::from_str(rest).ok()
+    };
+    // A release below that level is a rollback, which the raise in the log stops.
+    let mut listed = earlier.lines().filter_map(parse).filter(|(_, level)| *level <= schema.level);
+
+    match listed.find(|(name, _)| history.unlisted().any(|unlisted| unlisted == name)) {
+        Some((name, level)) => Err(unsupported(format!(
+            "this release drops the migration {name:?}, so it would accept data that has missed it; \
+             put `&Retired::new({name:?}, {level})` in its place, and run the previous release until then"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a new migration at a level that the previous release supports, which would ignore its steps.

@@ -6,11 +6,14 @@ use paxos_env::fs;
 
 use crate::operations::backup::state_files::{DROPPED_FIELDS, MIGRATION_NAMES, TABLE_NAMES};
 use crate::service::StateDir;
+use crate::tables::api::migration::DeclaredMigration;
 use crate::tables::api::schema::Schema;
 use crate::tables::indexes::unique::{self, Facts};
 
 /// Begins the line with the level and the name of a migration, in the record of a release.
 pub(super) const LINE_START: &str = "migration ";
+/// The same for a retired one.
+pub(super) const RETIRED_START: &str = "retired ";
 
 pub(super) struct Record(Facts);
 
@@ -58,13 +61,16 @@ fn list_migrations(schema: &Schema, facts: Facts) -> String {
     let level = (schema.level > 0).then(|| schema.level.to_string());
     let names = schema.migrations.iter().map(|declared| format!("{:?}", declared.migration.name()));
     // Release 0.1.5 reads only the names, after a rollback.
-    let with_levels = schema.migrations.iter().map(|declared| {
-        format!("{LINE_START}{}", serde_json::json!((declared.migration.name(), declared.level)))
-    });
+    let line = |start: &str, declared: &DeclaredMigration| {
+        format!("{start}{}", serde_json::json!((declared.migration.name(), declared.level)))
+    };
+    let with_levels = schema.migrations.iter().map(|declared| line(LINE_START, declared));
+    let retired = schema.retired.iter().map(|declared| line(RETIRED_START, declared));
     level
         .into_iter()
         .chain(names)
         .chain(with_levels)
+        .chain(retired)
         .chain(unique::list(schema, facts))
         .collect::<Vec<_>>()
         .join("\n")

@@ -91,7 +91,7 @@ fn assert_unsupported(outcome: Result<u64, ClientError>, expected: &str) {
 }
 
 #[test]
-fn query_of_another_type_or_with_a_new_field_is_answered_with_a_warning() {
+fn query_with_a_new_field_is_refused_and_one_of_another_name_is_answered_with_a_warning() {
     simulate(async {
         for serve in [
             paxos::AppNode::<Counter>::serve_queries::<Served>,
@@ -115,10 +115,16 @@ fn query_of_another_type_or_with_a_new_field_is_answered_with_a_warning() {
             assert_eq!(causes(), [""; 0]);
 
             assert_eq!(client.query(Times { n: 1 }).await, Ok(5));
-            let capped = NextPlus { at_most: Some(2), ..NextPlus::default() };
-            assert_eq!(client.query(capped).await, Ok(5));
-            let [field, name] = &causes()[..] else { panic!("{:?}", causes()) };
-            assert!(field.contains("at_most") && name.contains("`Times`"), "{field} {name}");
+            let [name] = &causes()[..] else { panic!("{:?}", causes()) };
+            assert!(name.contains("`Times`"), "{name}");
+
+            let plain = NextPlus::default();
+            assert_eq!(client.query(plain).await, Ok(5));
+            assert_unsupported(
+                client.query(NextPlus { at_most: Some(2), ..plain }).await,
+                "at_most",
+            );
+            assert_unsupported(client.query(NextPlus { factor: 0, ..plain }).await, "factor");
             assert!(node.health().is_ready());
         }
     });
@@ -173,8 +179,8 @@ fn node_reads_the_queries_of_earlier_clients_and_refuses_invalid_ones() {
         let cases: [(&[u8], _); 8] = [
             (b"\xa1\x61n\x03\x64Plus", Some(3)),
             (b"\xa1\x61n\x03", Some(3)),
-            (b"\xa2\x61n\x03\x61x\x01", Some(3)),
-            (b"\xa2\x61n\x03\x61x\x01\xf6", Some(3)),
+            (b"\xa2\x61n\x03\x61x\x01", None),
+            (b"\xa2\x61n\x03\x61x\x01\xf6", None),
             (b"\xa1\x61n\x03\x64Pl", None),
             (b"\xbb\xff\xff\xff\xff\xff\xff\xff\xff", None),
             (b"\xff", None),

@@ -87,27 +87,25 @@ fn row_that_cannot_be_read_back_costs_only_its_command() {
 }
 
 #[test]
-fn health_names_a_table_whose_ranges_miss_rows() {
+fn range_whose_first_row_is_wrong_is_rejected_and_lookups_work() {
     simulate(async {
         let cluster = cluster();
         let nodes = cluster.start_tables::<Tally>().await.unwrap();
-        for price in [2, 9, 10, 30] {
+        let lowest = async |node: &TallyNode| {
+            node.read(|view| view.range(PRICES, ..).next().map(|(price, _)| price)).await
+        };
+        for price in [10, 11, 95] {
             nodes[0].execute(Command::Price(price.into())).await.unwrap().unwrap();
         }
+        assert_eq!(lowest(&nodes[0]).await, Ok(Some(Decimal::TEN)));
+
+        // As text, it sorts between 11 and 95.
+        nodes[0].execute(Command::Price(9.into())).await.unwrap().unwrap();
         cluster.stop(0).await;
         let node = cluster.restart_tables::<Tally>(0).await.unwrap();
-
-        let warning = || {
-            let mut problems = node.probes().report().problems.into_iter();
-            problems.find(|problem| problem.name == "key_order")
-        };
-        node.read(|view| view.contains(PRICES, &Decimal::TEN)).await.unwrap();
-        assert_eq!(warning(), None);
-
-        node.read(|view| view.range(PRICES, Decimal::from(5)..).count()).await.unwrap();
+        assert_mentions(&lowest(&node).await.unwrap_err(), "ranges of \"prices\" can miss rows");
+        assert_eq!(node.read(|view| view.contains(PRICES, &Decimal::TEN)).await, Ok(true));
         assert!(node.health().is_ready());
-        assert_mentions(&warning().unwrap(), "ranges of the tables [\"prices\"] can miss rows");
-        assert_mentions(&warning().unwrap(), "`Amount`");
     });
 }
 

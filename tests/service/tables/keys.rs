@@ -153,7 +153,7 @@ fn range_of_keys_with_another_order_is_right_or_fails_the_test() {
 }
 
 #[test]
-#[should_panic(expected = "ranges of the tables [\"rows\"] can miss rows")]
+#[should_panic(expected = "ranges of \"rows\" can miss rows")]
 fn first_row_of_a_prefix_in_another_order_fails_the_test() {
     let tx = holding(&[(1_u8, Reverse(1_u8)), (1, Reverse(2))]);
     tx.prefix(rows::<(u8, Reverse<u8>), ()>(), &1).next();

@@ -30,9 +30,9 @@ const ADD_DOTS: &dyn Migration = &ForEachRow::new("add_dots", 2, INITIALS, |tx, 
 
 const FILLING: Release = release(1, &[FILL]);
 const RETIRING: Release = release(2, &[RETIRED_FILL]);
-/// These two drop the migration of level 1 without retiring it.
+/// Drops the migration of level 1 without retiring it.
 const DROPPING: Release = release(2, &[]);
-const DOTTING: Release = release(2, &[ADD_DOTS]);
+const DOTTING: Release = release(2, &[RETIRED_FILL, ADD_DOTS]);
 
 const fn release(level: u32, migrations: &'static [&'static dyn Migration]) -> Release {
     Release { level, migrations, ..FIRST }
@@ -219,7 +219,7 @@ fn release_does_not_start_if_it_retires_or_drops_a_migration_that_has_not_run() 
             for _ in 0..2 {
                 assert_names_the_release(&refusal(&cluster, next).await);
             }
-            assert_eq!(follow_remedy(&cluster, next).await, ["1=A"]);
+            assert_eq!(follow_remedy(&cluster, RETIRING).await, ["1=A"]);
         }
     });
 }
@@ -314,6 +314,18 @@ fn cluster_that_was_founded_with_a_retired_migration_never_needs_it() {
         for node in cluster.start_tables::<Hotel<FAULTY>>().await.unwrap() {
             assert_eq!(rows(&node, ROOMS).await, ["1=Ada"]);
             assert_eq!(cause(&node, "release_skipped"), None);
+        }
+    });
+}
+
+#[test]
+fn release_that_deletes_a_migration_or_its_retired_entry_is_refused() {
+    simulate(async {
+        let (cluster, _first) = found::<FAULTY>(1, FIRST).await;
+        for listing in [FILLING, RETIRING] {
+            upgrade(&cluster, listing).await;
+            let refusal = refusal(&cluster, release(listing.level, &[])).await;
+            assert_mentions(&refusal, r#"put `&Retired::new("fill", 1)` in its place"#);
         }
     });
 }

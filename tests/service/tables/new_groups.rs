@@ -164,12 +164,13 @@ fn group_that_is_created_while_a_migration_retires_runs_under_both_releases() {
 fn group_that_never_knew_a_migration_is_rolled_back_to_the_release_that_has_it() {
     simulate(async {
         IS_UNLISTED.set(true);
-        let (cluster, old) = found::<DOUBLING>().await;
-        let mut new = Vec::<Host<RETIRING>>::new();
-        for (index, node) in old.iter().enumerate() {
-            new.push(replace(&cluster, index, node).await);
-        }
-        create_with_a_row(&new[0]).await;
+        let cluster = TestCluster::new(3).unwrap();
+        let starts = (0..3).map(|index| start_with_kind::<DOUBLING, RETIRING>(&cluster, index));
+        let new = join_all(starts).await;
+        let host = new[0].host();
+        eventually("a group", async || host.create(GROUP, "counts").await.ok()).await;
+        let group = host.group::<Tables<Counts<RETIRING>>>(GROUP).await.unwrap();
+        group.execute((1, 7)).await.unwrap().unwrap();
 
         let rolled_back: Host<DOUBLING> = replace(&cluster, 0, &new[0]).await;
         assert_needs_no_migration(&rolled_back).await;

@@ -147,13 +147,20 @@ fn trial_of_a_blocked_migration_counts_more_rows_than_it_lists() {
 }
 
 #[test]
-fn trial_warns_of_a_unique_index_that_a_move_leaves_behind() {
+fn raise_is_refused_if_a_move_leaves_a_unique_index_behind() {
     simulate(async {
         INDEX.set(const { &ON_OLD.unique() });
         let cluster = TestCluster::new(1).unwrap();
-        let report = trial(&upgraded(&cluster, |id| id).await).await;
-        assert_eq!((report.failed, report.warnings.len()), (0, 1), "{report:?}");
-        assert_mentions(&report.warnings[0], "old_numbers");
+        let node = upgraded(&cluster, |id| id).await;
+        assert_mentions(&trial(&node).await.refusal.unwrap(), "old_numbers");
+        assert_mentions(&node.node().unwrap().raise_level(LEVEL).await.unwrap_err(), "old_numbers");
+
+        IS_UPGRADED.set(false);
+        cluster.restart_tables::<Rooms>(0).await.unwrap();
+        IS_UPGRADED.set(true);
+        INDEX.set(const { &ON_OLD.unique().until(LEVEL) });
+        let node: RoomsNode = cluster.restart_tables(0).await.unwrap();
+        node.node().unwrap().raise_level(LEVEL).await.unwrap();
     });
 }
 

@@ -47,6 +47,7 @@ struct Ledger {
 impl App for Ledger {
     type Command = Plain;
     type Reply = u64;
+    const REMOVED_FIELDS: &[&str] = &["memo"];
 
     fn apply(&mut self, _: &Context, Plain::Deposit { amount }: Plain) -> u64 {
         self.balance += amount;
@@ -189,7 +190,7 @@ fn u7_newer_remote_client_is_refused_what_the_nodes_lack() {
 }
 
 /// **U8** A replica stops before it applies a command if it would ignore a value other than the
-/// default, in a field that it knows a later release to have.
+/// default, unless its release has removed that field.
 #[test]
 #[cfg_attr(short_suite, ignore = "whole suite: slow")]
 fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
@@ -216,6 +217,20 @@ fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
         for node in cluster.start(with_fees).await.unwrap() {
             assert_eq!(node.read(|ledger| ledger.balance).await, Ok(297));
         }
+    });
+}
+
+#[test]
+fn rollback_to_a_release_that_never_ran_stops_at_a_fee() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        let node = cluster.start(with_fees).await.unwrap().remove(0);
+        assert_eq!(node.execute(deposit(3)).await, Ok(97));
+
+        assert_stops_at_fee(&cluster, 0).await;
+        assert_stops_at_fee(&cluster, 0).await;
+        let node = cluster.restart(0, with_fees()).await.unwrap();
+        assert_eq!(node.read(|ledger| ledger.balance).await, Ok(97));
     });
 }
 

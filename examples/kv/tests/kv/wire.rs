@@ -347,7 +347,7 @@ fn keys_reads_one_state_while_a_key_moves() {
     client.say(&format!("MSET moving0 v {} v", filler.join(" v "))).unwrap();
 
     let mut mover = server.client();
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let moving = scope.spawn(move || {
             for step in 0..300 {
                 let writes = [format!("DEL moving{step}"), format!("SET moving{} v", step + 1)];

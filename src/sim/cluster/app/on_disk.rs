@@ -115,6 +115,10 @@ impl<A: App> StateMachine for OnDisk<A> {
     type Query = Option<SlowQuery>;
     type Answer = Sample;
 
+    fn removed_fields() -> &'static [&'static str] {
+        A::REMOVED_FIELDS
+    }
+
     async fn apply(&mut self, batch: Batch<Self::Command>) -> Vec<Sample> {
         self.applied = batch.slot;
         self.clock = self.clock.max(batch.clock);

@@ -10,6 +10,7 @@
 mod amount;
 mod borrowed;
 mod reader;
+mod samples;
 mod timestamp;
 mod writer;
 
@@ -20,6 +21,7 @@ pub(crate) use self::amount::with_amounts_as_text;
 pub use self::amount::{Amount, ParseAmountError};
 pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
 pub(crate) use self::reader::{decode, decode_start, describe, describe_as_amounts};
+pub(crate) use self::samples::samples;
 pub use self::timestamp::Timestamp;
 pub(crate) use self::writer::append;
 use crate::types::codec::cbor::scratch;
@@ -48,8 +50,8 @@ const SIGN: u64 = 1 << 63;
 ///
 /// Rows are in the order that `#[derive(Ord)]` gives to what the key serializes. Any other `Ord`,
 /// such as that of `Reverse`, or of a time or a decimal that serializes as text, is not used: take
-/// a [`Timestamp`] or an [`Amount`] instead. A range over keys that sort otherwise than their `Ord`
-/// panics in a test, and raises the warning `key_order` on a running node.
+/// a [`Timestamp`] or an [`Amount`] instead, and `rev` for a descending order. A range over keys that
+/// sort otherwise than their `Ord` fails its command or read.
 pub trait Key: Ord + Serialize + DeserializeOwned + 'static {}
 
 impl<K: Ord + Serialize + DeserializeOwned + 'static> Key for K {}

@@ -308,7 +308,7 @@ impl<'a> Life<'a> {
         self.check();
 
         self.run_named_release(&refusal, None).await;
-        self.start(release, None).await.unwrap();
+        self.start(Release { earlier: Earlier::Kept, ..release }, None).await.unwrap();
         self.try_raise().await.unwrap();
     }
 
@@ -357,6 +357,9 @@ impl<'a> Life<'a> {
             if refusal.contains("restore its name") {
                 assert_eq!(release.earlier, Earlier::SumRenamed, "{refusal}");
                 self.outcomes.insert("refused new name");
+                release.earlier = Earlier::Kept;
+            } else if refusal.contains(r#"put `&Retired::new("sum", 1)` in its place"#) {
+                assert_ne!(release.earlier, Earlier::Retired, "{refusal}");
                 release.earlier = Earlier::Kept;
             } else {
                 self.run_named_release(&refusal, backup.take()).await;

@@ -71,7 +71,10 @@ impl<'a> Setup<'a> {
             }
 
             let Audits { options, format, audit_budget, record_budget } = self.audits?;
-            let recorder = applier.enable_audits(options, format, audit_budget).await?;
+            let Some(recorder) = applier.enable_audits(options, format, audit_budget).await else {
+                applier.enable_machine_record(options, format, is_main).await;
+                return None;
+            };
             let record_budget = if is_main { Budget::default() } else { record_budget };
             driver.enable_records(Arc::clone(&recorder), record_budget);
             Some(recorder)

@@ -29,14 +29,15 @@ use crate::runtime::worker::thread::{on_thread, on_thread_blocking};
 const VERSION: u8 = 1;
 const APP_FILE: &str = "recorded";
 const TABLES_FILE: &str = "digests";
+pub(super) const MACHINE_FILE: &str = "machine";
 const PAST_FILE: &str = "past";
 const NOT_RECORDED: &str = "state_not_recorded";
 /// Records take one part in this many of one core's time.
-const CPU_SHARE: u32 = 200;
+pub(super) const CPU_SHARE: u32 = 200;
 /// The pause after a state could not be serialized.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// The largest record that is written to a disk that is low on space.
-const LOW_DISK_BYTES_MAX: usize = 1 << 20;
+pub(super) const LOW_DISK_BYTES_MAX: usize = 1 << 20;
 /// Limits the threads and the memory that the stopping groups of a process use.
 static FINISHING: Semaphore = Semaphore::const_new(16);
 
@@ -57,13 +58,62 @@ pub(super) struct NewPast {
     past: Option<Past>,
 }
 
+/// One replica's files that each hold a slot and something about its state.
+pub(super) struct RecordFiles {
+    dir: AuditDir,
+    /// The start of this replica's records.
+    owner: Vec<u8>,
+}
+
+impl RecordFiles {
+    pub(super) fn new(dir: AuditDir, cluster: ClusterId, replica: ReplicaId) -> Self {
+        let mut owner = vec![VERSION];
+        owner.extend(cluster.bits().to_le_bytes());
+        owner.extend(replica.number().to_le_bytes());
+        Self { dir, owner }
+    }
+
+    pub(super) fn damaged(&self, name: &str) -> io::Error {
+        io::Error::other(format!("{} is damaged", self.dir.path().join(name).display()))
+    }
+
+    /// Returns a file's slot and the rest, unless it is missing or of an earlier replica or cluster.
+    pub(super) fn read(&self, name: &str) -> io::Result<Option<(Slot, Bytes)>> {
+        let bytes = match fs::read(self.dir.path().join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => Bytes::from(read?),
+        };
+
+        let (body, check) = bytes.split_last_chunk().ok_or_else(|| self.damaged(name))?;
+        if body.is_empty() || crc32c::crc32c(body) != u32::from_le_bytes(*check) {
+            return Err(self.damaged(name));
+        }
+        let Some(rest) = body.strip_prefix(&self.owner[..]) else { return Ok(None) };
+        let (slot, rest) = rest.split_first_chunk().ok_or_else(|| self.damaged(name))?;
+        Ok(Some((Slot::new(u64::from_le_bytes(*slot)), bytes.slice_ref(rest))))
+    }
+
+    pub(super) fn write(
+        &self,
+        name: &str,
+        slot: Slot,
+        rest: &[&[u8]],
+        durability: Durability,
+    ) -> io::Result<()> {
+        let slot = slot.number().to_le_bytes();
+        let mut parts = vec![&self.owner[..], &slot[..]];
+        parts.extend(rest);
+        let check = parts.iter().copied().fold(0, crc32c::crc32c_append).to_le_bytes();
+        parts.push(&check);
+        self.dir.write(name, &parts, durability)
+    }
+}
+
 pub(crate) struct Recorder {
     state: Mutex<Arc<dyn Replayable>>,
     audit: Arc<SharedAudit>,
     shared: Arc<Shared>,
-    dir: AuditDir,
-    /// The start of this replica's records.
-    owner: Vec<u8>,
+    files: RecordFiles,
     recorded: AtomicU64,
     restores: AtomicU64,
     /// The time from which a check may make the scheduled record, until someone claims that.
@@ -81,10 +131,7 @@ impl Recorder {
         cluster: ClusterId,
         replica: ReplicaId,
     ) -> Arc<Self> {
-        let mut owner = vec![VERSION];
-        owner.extend(cluster.bits().to_le_bytes());
-        owner.extend(replica.number().to_le_bytes());
-
+        let files = RecordFiles::new(dir, cluster, replica);
         let recorded = AtomicU64::new(0);
         let restores = AtomicU64::new(0);
         let state = Mutex::new(state);
@@ -94,8 +141,7 @@ impl Recorder {
             state,
             audit,
             shared,
-            dir,
-            owner,
+            files,
             recorded,
             restores,
             offered_from,
@@ -153,53 +199,20 @@ impl Recorder {
         let remove = move || {
             let remove_file = |name| fs::remove_file(dir.path().join(name));
             drop(remove_file(PAST_FILE));
-            remove_file(APP_FILE).or_else(|_| remove_file(TABLES_FILE))?;
+            remove_file(APP_FILE)
+                .or_else(|_| remove_file(TABLES_FILE))
+                .or_else(|_| remove_file(MACHINE_FILE))?;
             fs::remove_dir(dir.path())
         };
         // There may be no record, or other files. No later replica reads a record that is left.
         let _ = spawn_blocking(remove).await;
     }
 
-    fn damaged(&self, name: &str) -> io::Error {
-        io::Error::other(format!("{} is damaged", self.dir.path().join(name).display()))
-    }
-
-    /// Returns a file's slot and the rest, unless it is missing or of an earlier replica or cluster.
-    fn read(&self, name: &str) -> io::Result<Option<(Slot, Bytes)>> {
-        let bytes = match fs::read(self.dir.path().join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => Bytes::from(read?),
-        };
-
-        let (body, check) = bytes.split_last_chunk().ok_or_else(|| self.damaged(name))?;
-        if body.is_empty() || crc32c::crc32c(body) != u32::from_le_bytes(*check) {
-            return Err(self.damaged(name));
-        }
-        let Some(rest) = body.strip_prefix(&self.owner[..]) else { return Ok(None) };
-        let (slot, rest) = rest.split_first_chunk().ok_or_else(|| self.damaged(name))?;
-        Ok(Some((Slot::new(u64::from_le_bytes(*slot)), bytes.slice_ref(rest))))
-    }
-
-    fn write(
-        &self,
-        name: &str,
-        slot: Slot,
-        rest: &[&[u8]],
-        durability: Durability,
-    ) -> io::Result<()> {
-        let slot = slot.number().to_le_bytes();
-        let mut parts = vec![&self.owner[..], &slot[..]];
-        parts.extend(rest);
-        let check = parts.iter().copied().fold(0, crc32c::crc32c_append).to_le_bytes();
-        parts.push(&check);
-        self.dir.write(name, &parts, durability)
-    }
-
     /// Reads the record and the past of an earlier incarnation, and tells the audit of them.
     pub(super) fn load(&self) -> io::Result<Option<Stored>> {
         let record = self.load_record();
         // A damaged past counts as unknown, and the next confirmation replaces it.
-        if let Ok(Some((slot, bytes))) = self.read(PAST_FILE)
+        if let Ok(Some((slot, bytes))) = self.files.read(PAST_FILE)
             && let Ok(Some(past)) = postcard::from_bytes(&bytes)
         {
             self.audit.change(|standing| standing.on_past_found(slot, past));
@@ -208,10 +221,11 @@ impl Recorder {
     }
 
     fn load_record(&self) -> io::Result<Option<Stored>> {
-        let Some((slot, bytes)) = self.read(self.file())? else { return Ok(None) };
-        let (program, rest) = bytes.split_first_chunk().ok_or_else(|| self.damaged(self.file()))?;
+        let Some((slot, bytes)) = self.files.read(self.file())? else { return Ok(None) };
+        let (program, rest) =
+            bytes.split_first_chunk().ok_or_else(|| self.files.damaged(self.file()))?;
         let (was_confirmed, record) =
-            rest.split_first().ok_or_else(|| self.damaged(self.file()))?;
+            rest.split_first().ok_or_else(|| self.files.damaged(self.file()))?;
         self.recorded.store(slot.number(), Ordering::Relaxed);
 
         // Zero stands for any executable that could not be read.
@@ -269,7 +283,7 @@ impl Recorder {
             return Ok(());
         }
         let bytes = postcard::to_stdvec(&new.past).expect("a past is plain data");
-        self.write(PAST_FILE, new.slot, &[&bytes], durability)?;
+        self.files.write(PAST_FILE, new.slot, &[&bytes], durability)?;
         self.audit.change(|standing| standing.on_past_recorded(new.past.as_ref()));
         Ok(())
     }
@@ -318,7 +332,12 @@ impl Recorder {
             }
             let program = self.state().program().to_le_bytes();
             let was_confirmed = [u8::from(self.audit.standing(Standing::is_confirmed))];
-            self.write(self.file(), slot, &[&program, &was_confirmed, &record], durability)?;
+            self.files.write(
+                self.file(),
+                slot,
+                &[&program, &was_confirmed, &record],
+                durability,
+            )?;
             self.recorded.store(slot.number(), Ordering::Relaxed);
         }
         past.map_or(Ok(()), |past| self.write_past(&past, durability))

@@ -29,13 +29,15 @@ impl Untyped {
             match rare {
                 Rare::Work(work) => self.do_work(work).await?,
                 Rare::FailedReplay(reason) => self.replace_failed_replay(reason).await?,
-                Rare::CheckReplay => self.check_replay().await,
+                Rare::CheckReplay if self.auditee.is_some() => self.check_replay().await,
+                Rare::CheckReplay => self.check_machine_replay().await?,
                 Rare::Markers(batch) => self.apply_markers(batch).await?,
                 Rare::MarkApplied => self.write_mark(Some(self.applied)).await?,
                 Rare::End => {
                     // The next incarnation may open the same files. No snapshot depends on the outcome.
                     let _ = self.await_sync().await;
                     self.close_skips().await;
+                    self.record_machine_at_end().await;
                 }
             }
             Ok(())
@@ -47,7 +49,10 @@ impl Untyped {
             Work::Resume(next) => self.resume(next).await?,
             Work::Image { above } => self.send_image(above).await?,
             Work::Record { is_idle } => self.record_state(is_idle, None).await,
-            Work::Measure => self.measure_state().await,
+            Work::Measure => {
+                self.measure_state().await;
+                self.record_machine_routinely().await;
+            }
             Work::Sync => self.begin_sync()?,
             Work::Synced(slot, result) => self.on_synced(slot, result).await?,
             Work::Restore(meta, image) => self.restore(meta, image).await?,

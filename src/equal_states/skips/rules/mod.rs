@@ -198,6 +198,12 @@ impl Skips {
         self.log.list_before(slot).is_some()
     }
 
+    /// Returns whether that list has several builds.
+    pub(crate) fn builds_differ_at(&self, slot: Slot) -> Option<bool> {
+        let listed = self.log.list_before(slot)?;
+        Some(listed.iter().any(|one| one.build != listed[0].build))
+    }
+
     /// Returns whether a slot is known to have been applied whole, or the record will show that.
     fn is_settled(&self, slot: Slot) -> bool {
         let mut known = self.answers.values().map(|answer| answer.progress);

@@ -290,7 +290,8 @@ impl Untyped {
         }
 
         let differs = self.rewrites_differ(recorded, &replayed).await;
-        let differs = differs.inspect_err(|error| self.report_unchecked(&io::Error::other(error.clone())));
+        let differs =
+            differs.inspect_err(|error| self.report_unchecked(&io::Error::other(error.clone())));
         self.restore_whole(replayed).await?;
         Ok(differs == Ok(true))
     }

@@ -322,8 +322,8 @@ pub trait SnapshotStore: Send {
 
     /// Like [`SnapshotStore::remove_below`], but may keep the snapshot of the slot `spared`.
     ///
-    /// The default keeps none. A node can then not go back past its interim snapshots, to replay
-    /// their commands with other code.
+    /// Keep it only if there is ample space. The default keeps none. An app can then not go back to
+    /// that snapshot, to replay the commands after it with other code.
     fn remove_below_except(
         &mut self,
         group: GroupId,

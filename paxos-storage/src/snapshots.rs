@@ -55,6 +55,9 @@ pub const SNAPSHOT_BLOCK_BYTES_MIN: u32 = 512;
 pub const SNAPSHOT_BLOCK_BYTES_MAX: u32 = 4 << 20;
 /// The directory of snapshots in a replica's directory.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
+/// An optional image stays only while this many times the size of all images is free. A disk that was
+/// sized for one image per group then keeps none.
+const SPARE_FREE_FACTOR: u64 = 2;
 
 /// Returns whether `block_bytes` is a valid block size.
 pub(crate) fn block_bytes_fit(block_bytes: u32) -> bool {
@@ -167,10 +170,12 @@ impl<F: FileSystem> Snapshots<F> {
         let mut transient = 0;
         // The other groups trim their logs without an image.
         for group in kept.groups.values().filter(|group| !group.has_state_on_disk) {
-            let mut sizes = group.finished.iter().map(|manifest| manifest.meta.bytes);
-            let newest = sizes.next_back().unwrap_or_default();
+            let mut images = group.finished.iter().map(|manifest| &manifest.meta);
+            let newest = images.next_back().map_or(0, |meta| meta.bytes);
+            let replaced = images.filter(|meta| meta.slot >= group.kept_below);
             let is_writing = group.making.is_some() || group.receiving.is_some();
-            transient += sizes.sum::<u64>() + if is_writing { group.written } else { 0 };
+            transient += replaced.map(|meta| meta.bytes).sum::<u64>();
+            transient += if is_writing { group.written } else { 0 };
 
             largest[0] = newest.max(largest[0]);
             largest.sort_unstable();
@@ -264,12 +269,14 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         spared: Option<Slot>,
     ) -> Result<(), StorageError> {
         let kept = &mut *self.kept();
+        let spared = spared.filter(|_| kept.has_room_to_spare());
         let own = kept.group_state(group)?;
         let newest = own.finished.last().map_or(Slot::ZERO, |manifest| manifest.meta.slot);
         let through = slot.min(newest);
         let stays = |slot| slot >= through || Some(slot) == spared;
         own.finished.retain(|manifest| stays(manifest.meta.slot));
         own.damaged.retain(|at| at.slot >= through);
+        own.kept_below = newest;
         kept.clear()
     }
 
@@ -345,6 +352,8 @@ struct GroupSnapshots {
     /// Oldest first.
     finished: Vec<Manifest>,
     damaged: Vec<At>,
+    /// The images below this slot have outlasted a removal, so their space is not about to be free.
+    kept_below: Slot,
     /// The writer and image number of the snapshot being created locally.
     making: Option<(WriterId, u64)>,
     /// The writer and manifest of the image being received, which may be resumed.
@@ -419,6 +428,13 @@ struct StoreState<F: FileSystem> {
 }
 
 impl<F: FileSystem> StoreState<F> {
+    /// Returns whether an image that no start needs may stay.
+    fn has_room_to_spare(&self) -> bool {
+        let images = self.groups.values().flat_map(|group| &group.finished);
+        let bytes: u64 = images.map(|manifest| manifest.meta.bytes).sum();
+        self.fs.free_bytes(&self.root).is_none_or(|free| free / SPARE_FREE_FACTOR >= bytes)
+    }
+
     fn group(&self, group: GroupId) -> Result<&GroupSnapshots, StorageError> {
         self.groups.get(&group).ok_or_else(|| no_snapshots(group, &self.dir))
     }

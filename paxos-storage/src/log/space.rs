@@ -43,7 +43,7 @@ pub(crate) fn fit_segment(configured: u64, total_bytes: Option<u64>) -> u64 {
 pub(crate) struct SnapshotUsage {
     /// The size of the two largest groups' snapshots, which may be replaced at the same time.
     pub(crate) largest: u64,
-    /// The size of the images that are about to replace another, or have been replaced.
+    /// The size of the images that are about to replace another, or to be removed.
     pub(crate) transient: u64,
 }
 

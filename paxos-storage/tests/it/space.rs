@@ -60,6 +60,44 @@ fn disk_is_low_but_writable_until_the_state_shrinks() {
 }
 
 #[test]
+fn older_image_is_spared_only_beside_ample_space() {
+    for (image_bytes, kept) in [(100_000, 2), (600_000, 1)] {
+        let fs = disk(3 << 20);
+        let mut log = open(&fs).unwrap();
+        let mut store = store_of(&mut log);
+        for slot in 1..=2 {
+            make(&mut store, slot, &image(1, image_bytes)).unwrap();
+        }
+
+        store.remove_below_except(GROUP, Slot::new(2), Some(Slot::FIRST)).unwrap();
+        assert_eq!(store.list(GROUP).unwrap().len(), kept);
+    }
+}
+
+#[test]
+fn image_that_outlasts_a_removal_counts_as_used_space() {
+    let fs = disk(3 << 20);
+    let mut log = open(&fs).unwrap();
+    let mut store = store_of(&mut log);
+    for slot in 1..=3 {
+        make(&mut store, slot, &image(1, 700_000)).unwrap();
+    }
+    drop((store, log));
+
+    let is_low_after = |removes: bool| {
+        let mut log = open(&fs).unwrap();
+        if removes {
+            store_of(&mut log).remove_below(GROUP, Slot::FIRST).unwrap();
+        }
+        // A new segment causes a measurement.
+        log.write(vec![accepted(4, 1, value(4, 100_000))]).unwrap();
+        log.write(vec![accepted(5, 1, value(5, 100_000))]).unwrap();
+        log.storage.headroom().unwrap().is_low
+    };
+    assert_eq!([false, true].map(is_low_after), [false, true]);
+}
+
+#[test]
 fn default_segments_shrink_to_fit_the_disk() {
     let fs = disk(48 << 20);
     let wal = Wal::format_on(fs.clone(), DIR, &format(), WalOptions::default()).unwrap();

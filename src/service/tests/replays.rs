@@ -250,6 +250,84 @@ fn changed_initial_state_fails_ready_until_it_is_accepted() {
     });
 }
 
+/// Sells a hundred twice, with a snapshot on these nodes in between, and stops all nodes for a recomputation.
+async fn sold_twice(has_snapshot: [bool; 3]) -> TestCluster {
+    let mut cluster = TestCluster::new(3).unwrap();
+    let nodes = cluster.start(Old::default).await.unwrap();
+    sell_hundred(&nodes).await;
+    for (node, _) in nodes.iter().zip(has_snapshot).filter(|(_, has_snapshot)| *has_snapshot) {
+        node.node().unwrap().snapshot().await.unwrap();
+    }
+    nodes[0].execute_all(vec![(); 100]).await.unwrap();
+    assert_eq!(total(&nodes).await, 200);
+
+    stop_all(&cluster, 3).await;
+    cluster.settings_mut().accept_changed_replay = true;
+    cluster
+}
+
+async fn wait_for_the_other_voter(nodes: &[AppNode<New>]) {
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    for node in nodes {
+        assert!(node.health().to_string().contains("were recomputed here"), "{}", node.health());
+        assert_eq!(node.read(|_| ()).await, Err(ClientError::Rejected(Rejection::Diverged)));
+    }
+}
+
+/// **H29** Of apps whose states an operator has recomputed, and that differ, the one that began at the earliest
+/// slot wins, whatever their numbers. One that has changed, and began at a snapshot, serves only once all voters
+/// have reported, it agrees with a state that serves or began at the first slot, or an operator has chosen it.
+#[test]
+fn h29_earliest_recomputation_wins_however_late_it_starts() {
+    simulate(async {
+        let mut cluster = sold_twice([true, true, false]).await;
+        let mut nodes = open_new(&cluster, 2).await;
+        wait_for_the_other_voter(&nodes).await;
+
+        nodes.push(cluster.open(2, New::default()).await.unwrap());
+        for node in &nodes {
+            node.ready().await.unwrap();
+        }
+        assert_eq!(total(&nodes).await, 400);
+
+        cluster.settings_mut().accept_changed_replay = false;
+        assert_eq!(total(&cluster.start(New::default).await.unwrap()).await, 400);
+    });
+}
+
+#[test]
+fn recomputation_without_a_voter_serves_if_it_is_whole_or_chosen() {
+    simulate(async {
+        let cluster = sold_twice([false, true, true]).await;
+        let nodes = open_new(&cluster, 2).await;
+        nodes[1].ready().await.unwrap();
+        assert_eq!(total(&nodes).await, 400);
+
+        let cluster = sold_twice([true, true, false]).await;
+        let mut nodes = open_new(&cluster, 2).await;
+        wait_for_the_other_voter(&nodes).await;
+        keep_state(&nodes[0]).await;
+        assert_eq!(total(&nodes).await, 300);
+
+        nodes.push(cluster.open(2, New::default()).await.unwrap());
+        until("the repair", || alarm(&shared(&nodes[2])).is_some()).await;
+        assert_eq!(total(&nodes).await, 300);
+    });
+}
+
+#[test]
+fn setting_that_stays_on_lets_no_later_restart_outvote_the_cluster() {
+    simulate(async {
+        let cluster = sold_twice([true, true, false]).await;
+        let mut nodes = cluster.start(Old::default).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        nodes[2] = cluster.open(2, Old { total: 7, ..Old::default() }).await.unwrap();
+        until("the repair", || alarm(&shared(&nodes[2])).is_some()).await;
+        assert_eq!(total(&nodes).await, 200);
+    });
+}
+
 #[test]
 fn own_digest_may_change_and_hides_no_change() {
     simulate(async {

@@ -197,7 +197,9 @@ impl Audit {
             | AuditFrame::ReportWithEvidence(..)
             | AuditFrame::ReportOfTables(..)
             | AuditFrame::ReportWithPast(..) => {
-                let report = frame.into_report().expect("these frames hold a report");
+                let mut report = frame.into_report().expect("these frames hold a report");
+                report.is_recomputed = self.standing.subject() == Subject::App
+                    && core::mem::take(&mut report.is_panic_inherited);
                 self.auditor.on_report(group, from, slot, report);
             }
             AuditFrame::Recheck => self.auditor.on_request(group, from, slot),

@@ -151,6 +151,10 @@ pub(crate) struct Report {
     /// Whether that was before the tables were opened or copied.
     #[serde(skip)]
     pub(crate) is_panic_inherited: bool,
+    /// Whether an operator has let this app change its past from `restored` on, and not all members have
+    /// agreed with it since. It is sent in place of `is_panic_inherited`, which only tables have.
+    #[serde(skip)]
+    pub(crate) is_recomputed: bool,
     /// Whether an earlier incarnation was suspended, and no verdict has followed. It is not sent.
     #[serde(skip)]
     pub(crate) started_suspended: bool,
@@ -168,6 +172,11 @@ impl Report {
         let is_in_use = (!self.is_diverged || is_suspended) && changed_at.is_none();
         let served = if self.was_confirmed { Self::SERVING } else { unchanged_at };
         self.past.as_ref().map_or(0, Past::latest).max(if is_in_use { served } else { 0 })
+    }
+
+    /// Returns whether the replica does not serve because of a verdict that it has lost.
+    pub(crate) fn has_lost(&self) -> bool {
+        self.is_diverged && self.evidence.is_none_or(|own| !own.is_suspended)
     }
 
     pub(crate) fn has_panicked(&self) -> bool {
@@ -237,7 +246,8 @@ impl AuditFrame {
         let evidence = Box::new(report.evidence.unwrap_or_default());
         let past = report.past.take();
         let panicked_at = report.panicked_at;
-        let flags = [report.is_outranked, report.is_idle, report.is_panic_inherited];
+        let of_subject = report.is_panic_inherited || report.is_recomputed;
+        let flags = [report.is_outranked, report.is_idle, of_subject];
         // Release 0.1.5 counts the other party to a dispute as serving, so a restart must not lose it.
         let served_through = match report.served_through() {
             1.. if report.started_suspended => Report::SERVING,

@@ -160,6 +160,8 @@ pub(crate) struct Standing {
     /// The last slot whose commands another program may have answered before this start.
     foreign_through: Slot,
     started_suspended: bool,
+    /// See [`Report::is_recomputed`].
+    is_recomputed: bool,
     answer: Option<Answer>,
     impasse: Option<Impasse>,
     choice: Choice,
@@ -195,9 +197,32 @@ impl Standing {
         }
     }
 
-    /// Takes the result of comparing the replay with the record. Rule H15.
+    /// Notes that an operator lets this start's replay change the state. Rule H29.
+    pub(crate) fn allow_recomputation(&mut self) {
+        self.is_recomputed = self.subject == Subject::App;
+    }
+
+    /// Returns whether a copy that no verdict has ordered could destroy a state or evidence that no peer has.
+    pub(crate) fn is_unique(&self) -> bool {
+        self.is_diverged()
+            || self.replay_objection().is_some()
+            || self.is_recomputed && !self.is_confirmed
+    }
+
+    /// Takes the result of comparing the replay with the record. Rules H15 and H29.
     pub(crate) fn on_replayed(&mut self, replayed: Replayed) {
         let Replay::Pending(RecordHead { slot, was_confirmed, .. }) = self.replay else { return };
+        // A peer with an older snapshot corrects more commands, and its state is then the right one.
+        let may_be_partial = self.is_recomputed && self.restored > Slot::ZERO;
+        if may_be_partial && matches!(replayed, Replayed::Accepted) && !self.is_diverged() {
+            self.findings.is_suspended = true;
+            self.findings.diverged = Some(format!(
+                "only the commands after {} were recomputed here, and not every voter has reported \
+                 whether it has recomputed more",
+                self.restored
+            ));
+        }
+
         self.replay = match replayed {
             Replayed::Same if !was_confirmed => Replay::Unchecked,
             Replayed::Same | Replayed::Accepted => Replay::Unchanged(slot),
@@ -408,6 +433,8 @@ impl Standing {
         let is_disputed = matches!(self.fault(), Some((_, Remedy::Choice)));
         if is_disputed {
             self.choice = Choice::Holds;
+            // The choice also holds against a voter that has yet to recompute its state.
+            self.is_recomputed = false;
         }
         is_disputed
     }
@@ -461,6 +488,7 @@ impl Standing {
             }
             Action::KeepAsUnanimous => {
                 self.findings.mixed_since = None;
+                self.is_recomputed = false;
                 self.resume()
             }
             // Tables are copied on request. The marker only gives that copy a later slot.
@@ -505,6 +533,7 @@ impl Standing {
             is_idle: self.confirmed_command == Some(last_command),
             panicked_at: self.unconfirmed_panic.map(Slot::number),
             is_panic_inherited: self.is_panic_inherited,
+            is_recomputed: self.is_recomputed,
             started_suspended: self.started_suspended,
         }
     }
@@ -636,6 +665,7 @@ impl Standing {
             self.is_confirmed = true;
             self.set_past(past);
         }
+        self.is_recomputed = false;
         self.resume();
     }
 

@@ -65,6 +65,8 @@ struct Candidate<'a> {
     /// Whether a state that differs has a confirmation or an answered command that this one lacks.
     is_outranked: bool,
     is_lossy: bool,
+    /// Whether it is lossy because a state that differs was recomputed from an earlier slot.
+    is_partial: bool,
     evidence: Evidence,
     /// Whether it has lost an earlier verdict.
     has_lost: bool,
@@ -102,6 +104,15 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
                     && state.differs_from(theirs)
             });
 
+        // Rule H29.
+        let recomputed = agreeing().filter(|(_, other, _)| other.is_recomputed);
+        let start = recomputed.map(|(_, other, _)| other.restored).min();
+        let is_partial = report.is_recomputed
+            && states().any(|(_, other, theirs)| {
+                let is_earlier = other.is_recomputed && Some(other.restored) < start;
+                is_earlier && !other.has_lost() && state.differs_from(theirs)
+            });
+
         // An earlier release cannot tell a suspension from a lost verdict.
         let is_suspended = report.evidence.map_or(has_dispute, |own| own.is_suspended);
         let evidence = report.evidence.unwrap_or_default();
@@ -111,7 +122,8 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
             state,
             support: agreeing().count(),
             is_outranked: false,
-            is_lossy,
+            is_lossy: is_lossy || is_partial,
+            is_partial,
             evidence,
             has_lost: report.is_diverged && !is_suspended,
             is_changed: evidence.changed_at.is_some(),
@@ -198,7 +210,8 @@ fn mark_unchecked_replays(candidates: &mut [Candidate<'_>]) {
 fn contenders<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec<Candidate<'a>> {
     let Some(best) = ranked.first().filter(|best| !best.is_changed) else { return Vec::new() };
     // Removing the absent voters of a dispute is no evidence, so a tie remains one.
-    let is_dispute = ranked.iter().all(|one| one.evidence.is_suspended);
+    let is_dispute =
+        ranked.iter().all(|one| one.evidence.is_suspended && !one.report.is_recomputed);
     let absent = electorate.absent.max(usize::from(is_dispute));
     // Even a replay may have confirmed a later panic, which an absent voter has told its caller.
     let confirmed = best.report.past.as_ref().map_or(u64::MAX, Past::latest);
@@ -262,10 +275,16 @@ fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec
     let is_lone_panic = kept.iter().any(|one| one.report.has_panicked())
         && ranked.iter().filter(is_replaced).filter(|one| !one.is_changed && !one.has_lost).count()
             > kept.len();
+    // An absent voter may recompute its state from an earlier slot than any of these. Rule H29.
+    let awaits_recomputation = electorate.absent > 0
+        && kept.iter().all(|one| one.report.is_recomputed && one.report.restored > 0)
+        && (kept.iter().all(|one| one.evidence.is_suspended)
+            || ranked.iter().any(|one| one.is_partial));
     let is_disputed = !contenders.is_empty() && winner.is_none()
         || kept.iter().any(|one| one.is_outranked)
         || is_in_doubt
-        || is_lone_panic;
+        || is_lone_panic
+        || awaits_recomputation;
     if is_disputed && !electorate.may_guess { Vec::new() } else { kept }
 }
 
@@ -360,7 +379,8 @@ impl Candidate<'_> {
         }
 
         let alike = kept.iter().filter(|other| other.state.has_fields_of(self.state));
-        if self.report.mixed_since.is_some() && alike.count() >= members {
+        let awaits_all = self.report.mixed_since.is_some() || self.report.is_recomputed;
+        if awaits_all && alike.count() >= members {
             return Some(Action::KeepAsUnanimous);
         }
         self.report.is_diverged.then_some(Action::Keep)

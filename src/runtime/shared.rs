@@ -180,6 +180,8 @@ pub(crate) struct Shared {
     pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
     pub(crate) is_repairing: AtomicBool,
+    /// The apply task waits for a snapshot above this slot, unless it has reached it. Rule N18.
+    catch_up_above: AtomicU64,
     faults: StateFaults,
     /// Whether parts of the state machine's files await their repair.
     pub(crate) has_damaged_parts: AtomicBool,
@@ -269,6 +271,7 @@ impl Shared {
             migrations: Mutex::new(None),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
+            catch_up_above: AtomicU64::new(0),
             faults: StateFaults::default(),
             has_damaged_parts: AtomicBool::new(false),
             #[cfg(feature = "service")]
@@ -396,6 +399,15 @@ impl Shared {
         self.audit.get().is_some_and(|audit| {
             audit.is_diverged() && !audit.standing(Standing::is_suspended_choice)
         })
+    }
+
+    #[inline]
+    pub(crate) fn catch_up_above(&self) -> Slot {
+        Slot::new(self.catch_up_above.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_catch_up_above(&self, slot: Slot) {
+        self.catch_up_above.store(slot.number(), Ordering::Relaxed);
     }
 
     /// Returns whether the state has yet to be compared before it serves. Rule H18.

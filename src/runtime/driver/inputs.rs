@@ -260,7 +260,6 @@ impl Driver {
 
                 self.env.trace(now, || Event::Received { from, packet: packet(message) });
                 self.replica.handle_message(from, message, now);
-                self.snapshots.review_referral(deps!(self, snapshots), from, message, now);
                 self.hosting.note_activity(deps!(self, hosting), from, message, now);
             }
             Err(error) => {
@@ -432,6 +431,9 @@ impl Driver {
                     }
                 }
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
+                WorkerEvent::CatchUp(event) => {
+                    self.snapshots.on_catch_up_event(deps!(self, snapshots), event, now);
+                }
                 WorkerEvent::Copy(event) => {
                     self.snapshots.on_copy_event(deps!(self, snapshots), *event, now);
                 }

@@ -138,8 +138,6 @@ impl Driver {
                 } else if let Body::Transfer(_) = message.body {
                     self.leadership.note_transfer_by_priority(deps!(self, leadership), peer);
                 }
-                let referral = self.snapshots.referral(deps!(self, snapshots), peer, message, now);
-                let message = referral.as_ref().unwrap_or(message);
                 self.links.send_one(&self.env, &self.replica, peer, message, now);
             }
             Recipients::AllPeers

@@ -106,7 +106,6 @@ impl Driver {
         }
         let stop = self.comparisons.take_outvoted(&self.env);
         self.stop_for(stop);
-        self.snapshots.tend_repair(deps!(self, snapshots), now);
         self.snapshots.tend_records(&self.env, &self.links, now);
     }
 

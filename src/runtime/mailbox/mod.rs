@@ -217,6 +217,7 @@ pub(crate) enum WorkerEvent {
     Snapshot(SnapshotEvent),
     /// The state machine now includes this snapshot.
     Restored(SnapshotMeta),
+    CatchUp(CatchUpEvent),
     Copy(Box<CopyEvent>),
     /// The state machine's digest after a slot.
     Digest(SlotDigest),
@@ -227,6 +228,15 @@ pub(crate) enum WorkerEvent {
     /// The group is first in line for a permit to make or receive a snapshot, and should ask again.
     PermitDue,
     Failed(StopReason),
+}
+
+/// What the apply task does after the driver has told it to skip its backlog.
+#[derive(Debug)]
+pub(crate) enum CatchUpEvent {
+    /// It waits for a snapshot above a slot.
+    Waits { above: Slot, snapshot_tx: RepairSender },
+    /// The app cannot read that snapshot, and goes on with the log.
+    Refused(SnapshotMeta),
 }
 
 /// What the apply task did for an audit.

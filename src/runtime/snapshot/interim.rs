@@ -91,11 +91,16 @@ impl Interim {
         attempt.captured = now;
         attempt.work_included = work;
         if attempt.is_interim {
-            let own = InterimSlots { base: self.base_of(previous), through: slot, streams_after };
-            // A later one, which this start could not restore, may still be stored.
-            let later = self.slots.filter(|slots| slots.base == own.base && slots.through > slot);
-            self.slots = later.or(Some(own));
+            self.include(slot, previous, streams_after);
         }
+    }
+
+    /// Counts the snapshot of `slot`, which follows the one of `previous`, as an interim one.
+    pub(crate) fn include(&mut self, slot: Slot, previous: Slot, streams_after: Slot) {
+        let own = InterimSlots { base: self.base_of(previous), through: slot, streams_after };
+        // A later one, which this start could not restore, may still be stored.
+        let later = self.slots.filter(|slots| slots.base == own.base && slots.through > slot);
+        self.slots = later.or(Some(own));
     }
 
     /// Ends the snapshot in progress. `made` is its slot, unless it has failed.

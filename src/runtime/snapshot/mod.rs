@@ -4,6 +4,7 @@ pub(crate) mod downloads;
 pub(crate) mod frame;
 pub(crate) mod image;
 pub(crate) mod interim;
+pub(crate) mod lag;
 pub(crate) mod log_bytes;
 pub(crate) mod mark;
 pub(crate) mod pins;

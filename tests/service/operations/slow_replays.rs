@@ -1,20 +1,27 @@
 //! Slow commands cause interim snapshots, which shorten a start and leave the log as it is.
+//! A replica that is far behind takes a peer's snapshot.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
 use paxos::{
-    AppNode, GroupId, Kinds, Opener, RequestNumber, ServiceError, SessionRequest, Slot, StreamEnd,
-    TestCluster,
+    App, AppNode, Context, GroupId, Kinds, Opener, RequestNumber, ServiceError, SessionRequest,
+    Slot, StreamEnd, TestCluster,
 };
 use paxos_env::fs;
-use tokio::time::{Instant, sleep};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use crate::support::chores::{
-    Bulk, Chore, ChoreTables, Chores, default_cluster, done, start_chore_tables, start_chores,
+    Bulk, Chore, ChoreMachine, ChoreTables, Chores, default_cluster, done, start_chore_tables,
+    start_chores,
 };
 use crate::support::hosts;
 use crate::support::simulation::{Scratch, copy_files, simulate};
@@ -25,6 +32,8 @@ const CHORES: u64 = 100;
 const CHORE_MILLIS: u64 = 200;
 /// The commands that fit into the shortest replay that is worth a snapshot, and two more.
 const REPLAYED_MAX: u64 = 3000 / CHORE_MILLIS + 2;
+/// The commands that a replica applies before it asks for a snapshot instead, and two more.
+const OBSERVED_MAX: u64 = 5000 / CHORE_MILLIS + 2;
 
 /// Executes one chore again and again, and returns it once the replicas are idle.
 async fn work<T>(execute: impl AsyncFn(Chore) -> T) -> Chore {
@@ -247,9 +256,183 @@ fn queue_of_commands_does_not_count_as_the_time_of_a_snapshot() {
     });
 }
 
-/// **N18** A node that has made an interim snapshot answers a Fetch of the first slot as if that slot
-/// were trimmed. It sends the slot after all if it withholds its state (H12), or if the peer has no
-/// snapshot after 30 s and the time for sending one at 5 Mbit/s.
+/// Stops node 2 for 15 s under 95 % of the load that a node can apply, and restarts it under that load.
+async fn catches_up_under_load<T>(
+    cluster: &TestCluster,
+    execute: impl AsyncFn(Chore) -> T,
+    restart_and_read: impl Future<Output = u64>,
+) {
+    let chore = Chore::millis(CHORE_MILLIS);
+    let mut sending = FuturesUnordered::new();
+    let mut ticks = tokio::time::interval(Duration::from_millis(CHORE_MILLIS * 100 / 95));
+    let load = async {
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => sending.push(execute(chore)),
+                Some(_) = sending.next() => {}
+            }
+        }
+    };
+    let outage = async {
+        sleep(3 * SECOND).await;
+        cluster.stop(2).await;
+        sleep(15 * SECOND).await;
+        tokio::time::timeout(20 * SECOND, restart_and_read).await.unwrap()
+    };
+
+    tokio::select! {
+        () = load => {}
+        done = outage => assert!(done > 15 * 900 / CHORE_MILLIS, "{done}"),
+    }
+}
+
+/// **N18** A follower that has applied commands for one request timeout without a pause, and at that pace would need another
+/// timeout and the time of a copy, asks a peer for a snapshot that includes half of its backlog. It applies nothing until it
+/// has the snapshot, or the peer refuses or falls silent.
+#[test]
+fn restarted_app_catches_up_under_load() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = start_chores(&cluster).await;
+        let restart = async { count(&cluster.restart(2, Chores::default()).await.unwrap()).await };
+        catches_up_under_load(&cluster, async |chore| nodes[0].execute(chore).await, restart).await;
+    });
+}
+
+#[test]
+fn restarted_tables_catch_up_under_load() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = start_chore_tables(&cluster).await;
+        let restart = async {
+            let node = cluster.restart_tables::<ChoreTables>(2).await.unwrap();
+            node.read(done).await.unwrap()
+        };
+        catches_up_under_load(&cluster, async |chore| nodes[0].execute(chore).await, restart).await;
+    });
+}
+
+#[test]
+fn state_machine_catches_up_under_load_and_keeps_one_image() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let open = |settings: paxos::Settings| Opener::new(settings).machine(ChoreMachine(0));
+        let nodes = cluster.start_with(open).await.unwrap();
+        let group = nodes[0].group();
+        group.execute(Chore::millis(0)).await.unwrap();
+        group.node().unwrap().snapshot().await.unwrap();
+
+        let restart =
+            async { cluster.restart_with(2, open).await.unwrap().group().query(()).await.unwrap() };
+        catches_up_under_load(&cluster, async |chore| group.execute(chore).await, restart).await;
+        sleep(10 * SECOND).await;
+        assert_eq!(images(&cluster.dir(0)).len(), 1);
+    });
+}
+
+#[test]
+fn short_backlog_is_applied_and_reaches_command_streams() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = start_chores(&cluster).await;
+        cluster.stop(2).await;
+        for _ in 0..40 {
+            nodes[0].execute(Chore::millis(CHORE_MILLIS)).await.unwrap();
+        }
+
+        let node = cluster.restart(2, Chores::default()).await.unwrap();
+        let mut commands = node.commands_from(Slot::FIRST).await.unwrap();
+        for _ in 0..40 {
+            commands.next().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn replaced_nodes_recompute_the_commands_that_a_snapshot_has_spared_them() {
+    simulate(async {
+        let mut cluster = default_cluster(3);
+        let chore = work_at(&start_chores(&cluster).await[0]).await;
+        for index in 1..3 {
+            wipe(&cluster, index).await;
+            let (replayed, _) =
+                runs_during(chore, Box::pin(cluster.restart(index, Chores::default()))).await;
+            assert!(replayed < CHORES, "{replayed}");
+            sleep(5 * SECOND).await;
+        }
+
+        for index in 0..3 {
+            cluster.stop(index).await;
+        }
+        cluster.settings_mut().accept_changed_replay = true;
+        let changed = || Chores { done: 1000, ..Chores::default() };
+        let (replayed, nodes) = runs_during(chore, Box::pin(cluster.start(changed))).await;
+        assert_eq!(replayed, 3 * CHORES);
+        for node in nodes.unwrap() {
+            assert_eq!(count(&node).await, 1000 + CHORES);
+        }
+    });
+}
+
+/// Copies a directory of the real disk to the test's.
+fn import(from: &Path, to: &Path) {
+    paxos::storage::private::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().flatten() {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            import(&entry.path(), &target);
+        } else {
+            fs::write(&target, std::fs::read(entry.path()).unwrap()).unwrap();
+        }
+    }
+}
+
+/// The app of the released directory.
+#[derive(Default, Deserialize, Serialize)]
+struct Released {
+    done: u64,
+    rows: BTreeMap<u64, String>,
+}
+
+#[derive(Deserialize, Serialize)]
+enum Command {
+    Work { micros: u64, text: String },
+    Fill { first: u64, count: u64, len: u64 },
+}
+
+const RELEASED_SECRET: &str = "5f1c0e7ab3d94c26817fe0b5a9d3c4e8627b1f90ac5d38e4b7062f9d1c8a3e57";
+static RELEASED_RUNS: AtomicU64 = AtomicU64::new(0);
+
+impl App for Released {
+    type Command = Command;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, _: Command) {
+        RELEASED_RUNS.fetch_add(1, Ordering::Relaxed);
+        self.done += 1;
+    }
+}
+
+/// The directory has an ordinary snapshot of one command, and an interim one of 15 of the next 20.
+#[test]
+fn interim_snapshot_of_release_0_1_8_is_restored_or_passed_over() {
+    let archive = "/tests/compat/fixtures/fa81cb45/interim.tar.gz";
+    let released = testkit::unpack(env!("CARGO_MANIFEST_DIR").to_owned() + archive);
+    simulate(async {
+        for (accepts_change, replayed) in [(false, 5), (true, 20)] {
+            let mut cluster = default_cluster(1);
+            let settings = cluster.settings_mut();
+            *settings = settings.clone().with_vars([("PAXOS_SECRET", RELEASED_SECRET)]).unwrap();
+            settings.accept_changed_replay = accepts_change;
+            import(released.path(), &cluster.dir(0));
+
+            let node = cluster.restart(0, Released::default()).await.unwrap();
+            assert_eq!(node.read(|state| state.done).await, Ok(21));
+            assert_eq!(RELEASED_RUNS.swap(0, Ordering::Relaxed), replayed);
+        }
+    });
+}
+
 #[test]
 fn new_member_gets_a_snapshot_also_from_restarted_peers() {
     simulate(async {
@@ -263,7 +446,7 @@ fn new_member_gets_a_snapshot_also_from_restarted_peers() {
 
         let (replayed, node) =
             runs_during(chore, Box::pin(cluster.restart(2, Chores::default()))).await;
-        assert!(replayed <= REPLAYED_MAX, "{replayed}");
+        assert!(replayed <= OBSERVED_MAX + REPLAYED_MAX, "{replayed}");
         assert_eq!(count(&node.unwrap()).await, CHORES);
     });
 }
@@ -278,7 +461,7 @@ fn new_tables_get_a_copy() {
 
         let (replayed, node) =
             runs_during(chore, Box::pin(cluster.restart_tables::<ChoreTables>(2))).await;
-        assert_eq!(replayed, 0);
+        assert!(replayed <= OBSERVED_MAX, "{replayed}");
         assert_eq!(node.unwrap().read(done).await, Ok(CHORES));
     });
 }
@@ -293,20 +476,19 @@ fn images(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn new_member_that_gets_no_snapshot_gets_the_log() {
+fn new_member_with_a_low_rate_limit_applies_the_log() {
     simulate(async {
         let mut cluster = default_cluster(3);
         let nodes = start_chores(&cluster).await;
         let chore = work_at(&nodes[0]).await;
         wipe(&cluster, 2).await;
 
+        // A copy would take longer than the commands.
         cluster.settings_mut().node.snapshot_receive_bytes_per_second = 1;
         let before = chore.runs();
-        let began = Instant::now();
         let node = cluster.open(2, Chores::default()).await.unwrap();
         tokio::time::timeout(90 * SECOND, node.ready()).await.unwrap().unwrap();
         assert_eq!(chore.runs() - before, CHORES);
-        assert!(began.elapsed() > 30 * SECOND);
     });
 }
 

@@ -1,14 +1,16 @@
-//! An app and tables whose commands and queries take time, and count their runs.
+//! An app, tables and a state machine whose commands and queries take time, and count their runs.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use paxos::app::Query;
 use paxos::sim::spend;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction, View};
-use paxos::{App, AppNode, Context, TestCluster};
+use paxos::types::machine::{Batch, SnapshotError, SnapshotStream};
+use paxos::{App, AppNode, Context, Slot, StateMachine, TestCluster, async_trait};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A chore's id, and the thread of its simulation, because all simulations draw the same ids.
@@ -122,6 +124,39 @@ impl Query<View> for Chore {
     fn answer(self, view: &View) -> u64 {
         self.run();
         done(view)
+    }
+}
+
+/// Like [`Chores`], without audits.
+pub(crate) struct ChoreMachine(pub(crate) u64);
+
+#[async_trait]
+impl StateMachine for ChoreMachine {
+    type Command = Chore;
+    type Reply = ();
+    type Query = ();
+    type Answer = u64;
+
+    async fn apply(&mut self, batch: Batch<Chore>) -> Vec<()> {
+        self.0 += batch.commands.len() as u64;
+        batch.commands.into_iter().map(Chore::run).collect()
+    }
+
+    async fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        Ok(stream::iter([Ok(self.0.to_le_bytes().to_vec().into())]).boxed())
+    }
+
+    async fn restore(&mut self, _: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+        let mut image = Vec::new();
+        while let Some(chunk) = from.next().await {
+            image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
+        }
+        self.0 = u64::from_le_bytes(image.try_into().unwrap());
+        Ok(())
     }
 }
 

@@ -1,11 +1,15 @@
 //! Snapshots that another release made, and snapshots that fail.
 
+use std::time::Duration;
+
 use paxos::app::{App, Context};
 use paxos::service::{AppNode, TestCluster};
+use paxos::sim::spend;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use testkit::eventually;
 
+use crate::support::chores::default_cluster;
 use crate::support::simulation::simulate;
 
 /// Only the new release has the field `fees`.
@@ -24,6 +28,9 @@ struct Fees {
     fees: Option<u64>,
 }
 
+/// This amount takes a second to apply.
+const SLOW: u64 = 1000;
+
 type Old = Ledger<()>;
 type New = Ledger<Fees>;
 
@@ -32,6 +39,10 @@ impl App for Old {
     type Reply = ();
 
     fn apply(&mut self, _: &Context, amount: u64) {
+        if amount == SLOW {
+            return spend(Duration::from_secs(1));
+        }
+
         self.debt = -Decimal::ZERO;
         self.is_unrestorable = amount == u64::MAX;
     }
@@ -42,6 +53,7 @@ impl App for New {
     type Reply = ();
 
     fn apply(&mut self, _: &Context, amount: u64) {
+        spend(Duration::from_secs((amount == SLOW).into()));
         self.more.fees = Some(amount);
     }
 }
@@ -76,6 +88,23 @@ fn old_release_drops_a_field_of_a_snapshot_only_if_told_to() {
         *settings = settings.clone().with_vars([("PAXOS_DROP_FIELDS", "other, fees")]).unwrap();
         let nodes = cluster.start(Old::default).await.unwrap();
         eventually("a command", async || nodes[1].execute(1).await.ok()).await;
+    });
+}
+
+#[test]
+fn old_release_that_cannot_read_a_snapshot_for_its_backlog_applies_the_log() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = cluster.start(New::default).await.unwrap();
+        cluster.stop(2).await;
+        for _ in 0..15 {
+            nodes[0].execute(SLOW).await.unwrap();
+        }
+
+        let old = cluster.restart(2, Old::default()).await.unwrap();
+        old.read(|_| ()).await.unwrap();
+        assert_eq!(old.node().unwrap().metrics().snapshots_received, 1);
+        cluster.restart(2, Old::default()).await.unwrap();
     });
 }
 

@@ -1,5 +1,6 @@
 //! Stores the history's digest of each snapshot, in the note beside the snapshots.
 
+use paxos_core::ids::Slot;
 use paxos_core::snapshot::SnapshotMeta;
 
 use super::Snapshots;
@@ -14,7 +15,14 @@ impl Snapshots {
     }
 
     /// Stores the digest of a peer's snapshot. Call it before the snapshot is made durable.
-    pub(super) fn checkpoint_received(&self, history: &mut HistoryCheck, meta: &SnapshotMeta) {
+    pub(super) fn checkpoint_received(&mut self, history: &mut HistoryCheck, meta: &SnapshotMeta) {
+        // It only saves time, so a replay with other code must still find the commands before it.
+        if self.repair.is_optional() {
+            let previous = self.last().map_or(Slot::ZERO, |last| last.slot);
+            self.interim.include(meta.slot, previous, meta.slot);
+            history.set_interim(self.interim.slots);
+        }
+
         history.on_received_snapshot(meta);
         self.save_checkpoints(history);
     }

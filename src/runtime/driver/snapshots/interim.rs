@@ -1,24 +1,15 @@
-//! Makes interim snapshots, and refers new members to a snapshot although the log is complete.
-//! Both spare a replica the replay of slow commands (rules N17 and N18).
+//! Makes interim snapshots, which spare a restart the replay of slow commands. Rule N17.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
-use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
-use paxos_core::message::{Body, Fetch, Fetched, Message};
+use paxos_core::ids::{Slot, Time};
 
 use super::{Deps, Snapshots};
+use crate::equal_states::audit::Subject;
 use crate::runtime::driver::Env;
 use crate::runtime::history::HistoryCheck;
 use crate::runtime::snapshot::status::SnapshotInfo;
-use crate::runtime::wire::in_transit::slowest_transfer;
 use crate::types::error::MakeSnapshotError;
-
-/// A new member gets this long to install a snapshot, beyond the time for sending one.
-const REFERRAL_TIME: Duration = Duration::from_secs(30);
-
-/// The members without a log that were referred to a snapshot, each with the end of that wait.
-pub(super) type Referrals = BTreeMap<ReplicaId, (Incarnation, Time)>;
 
 impl Snapshots {
     /// Returns the time that commands have taken since the start, with the batch in progress.
@@ -73,63 +64,18 @@ impl Snapshots {
         self.save_checkpoints(history);
     }
 
-    /// Returns the slot of the oldest snapshot to keep, if the newest is of the slot `newest`. Until a
-    /// majority has confirmed an interim one, a dispute needs the one before it for its replay.
-    pub(super) fn oldest_needed(&self, confirmed: Option<Slot>, newest: Slot) -> Slot {
-        let is_interim = self.interim.base_of(newest) < newest;
-        let agreed = confirmed.filter(|slot| is_interim && *slot < newest);
-        let previous = self.known.iter().map(|meta| meta.slot).rfind(|at| *at < newest);
-        previous.filter(|previous| Some(*previous) <= agreed).unwrap_or(newest)
-    }
-
-    /// Replaces the first page of a log that has needed an interim snapshot with the answer of a
-    /// trimmed log, so that the new member asks for a snapshot.
-    pub(crate) fn referral(
-        &mut self,
-        deps: &Deps<'_>,
-        to: ReplicaId,
-        message: &Message,
-        now: Time,
-    ) -> Option<Message> {
-        let Body::Fetched(Fetched { first: Slot::FIRST, trimmed: Slot::ZERO, committed, .. }) =
-            message.body
-        else {
+    /// Returns the slot of the one older image that an app may keep beside that of `newest`. It is the
+    /// ordinary one, for a replay with other code (N19). Without one, it is an image that a majority has
+    /// confirmed, for a dispute's replay. After a failed snapshot, the disk may need its space.
+    pub(super) fn spared(&self, deps: &Deps<'_>, newest: Slot) -> Option<Slot> {
+        if deps.env.audit_subject() != Some(Subject::App) || self.maker.failed.is_some() {
             return None;
-        };
-        let last = self.last().filter(|_| self.interim.slots.is_some())?;
-        let incarnation = deps.links.incarnation_of(to)?;
-
-        let bytes = self.on_disk.as_ref().map_or(last.bytes, |on_disk| on_disk.state_bytes);
-        let wait = REFERRAL_TIME + slowest_transfer(usize::try_from(bytes).unwrap_or(usize::MAX));
-        self.referrals
-            .retain(|peer, (known, _)| deps.links.incarnations().get(peer) == Some(known));
-        self.referrals.entry(to).or_insert((incarnation, now.after(wait)));
-
-        // Only the first slot is denied, so a member that gets it after all fetches the rest.
-        let first = Slot::FIRST;
-        let body = Fetched { first, values: Vec::new(), committed, trimmed: first }.into();
-        self.is_referred(deps.env, to, now).then_some(Message { origin: message.origin, body })
-    }
-
-    fn is_referred(&self, env: &Env, peer: ReplicaId, now: Time) -> bool {
-        self.referrals.get(&peer).is_some_and(|(_, until)| now < *until)
-            && !env.shared.withholds_copies()
-    }
-
-    /// Sends the first slot to a member that has got no snapshot, and no longer asks for the log.
-    pub(crate) fn review_referral(
-        &mut self,
-        deps: &mut Deps<'_>,
-        from: ReplicaId,
-        message: &Message,
-        now: Time,
-    ) {
-        let Body::Heartbeat(heartbeat) = &message.body else { return };
-        if heartbeat.committed > Slot::ZERO {
-            self.referrals.remove(&from);
-        } else if self.referrals.contains_key(&from) && !self.is_referred(deps.env, from, now) {
-            let body = Fetch { from: Slot::FIRST, through: Slot::FIRST }.into();
-            deps.replica.handle_message(from, Message { origin: message.origin, body }, now);
         }
+
+        let base = self.interim.base_of(newest);
+        let agreed = deps.confirmed.filter(|confirmed| *confirmed < newest);
+        let slots = self.known.iter().map(|meta| meta.slot);
+        let mut replayable = slots.filter(|slot| (base.max(self.trimmed)..newest).contains(slot));
+        replayable.find(|slot| *slot == base || Some(*slot) <= agreed)
     }
 }

@@ -10,6 +10,7 @@
 //! - The driver never reads or writes an image.
 //! - Older snapshots, and the log after them, stay until the state machine includes a newer one.
 
+mod catch_up;
 mod checkpoints;
 mod interim;
 mod log_budget;
@@ -29,7 +30,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::replica::Replica;
 use paxos_core::snapshot::SnapshotMeta;
 
-use self::interim::Referrals;
+use self::catch_up::CatchUp;
 use self::log_budget::PendingTrim;
 use self::on_disk::{Download, Incoming, OnDisk, Views};
 use self::records::RecordSchedule;
@@ -201,7 +202,7 @@ pub(super) struct Snapshots {
     included: Slot,
     #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only recovery uses it"))]
     self_applied: Slot,
-    /// Snapshots that could not be restored at startup.
+    /// Snapshots that could not be restored at startup, or for a catch-up.
     unrestorable: Vec<Name>,
     /// Snapshots that could not be read since, and that the store still lists.
     damaged: Vec<Name>,
@@ -210,7 +211,7 @@ pub(super) struct Snapshots {
     /// Makes the full images.
     maker: Maker,
     interim: Interim,
-    referrals: Referrals,
+    catch_up: CatchUp,
     senders: Senders,
     receiver: Receiver,
     download: Download,
@@ -226,6 +227,8 @@ pub(super) struct Snapshots {
     applied_at_receive_start: Option<Slot>,
     /// The time of the last check for slots to trim and snapshots to remove.
     checked_at: Time,
+    /// The newest snapshot when the store was last told which older ones to keep.
+    pruned_for: Slot,
     /// The trim that the host asked for, until it is done.
     pending_trim: Option<PendingTrim>,
     /// The host's limits on snapshots in progress. A plain node has none.
@@ -291,7 +294,7 @@ impl Snapshots {
             damaged_at: None,
             maker: Maker::new(now),
             interim: init.interim,
-            referrals: Referrals::new(),
+            catch_up: CatchUp::default(),
             senders,
             receiver,
             download: Download { share: init.download_share, ..Download::default() },
@@ -303,6 +306,7 @@ impl Snapshots {
             lost_slot: init.lost_slot,
             applied_at_receive_start: None,
             checked_at: now,
+            pruned_for: Slot::ZERO,
             pending_trim: None,
             make_permit: init.make_permit,
             receive_permit: init.receive_permit,
@@ -440,13 +444,6 @@ impl Snapshots {
         self.interim.base_of(slot).max(self.trimmed.min(slot))
     }
 
-    /// Returns the slot of the ordinary snapshot before the interim one of `newest`. A replay with other
-    /// code starts from it (N19). After a failed snapshot, the disk may need its space.
-    fn spared(&self, newest: Slot) -> Option<Slot> {
-        let base = self.interim.base_of(newest);
-        ((self.trimmed..newest).contains(&base) && self.maker.failed.is_none()).then_some(base)
-    }
-
     /// Returns whether an automatic snapshot is due, other than an interim one.
     ///
     /// While a newer one is being received, none is due unless the log has grown enough since then.
@@ -509,8 +506,8 @@ impl Snapshots {
     fn has_shrunk(&mut self, size: &StateSize, now: Time) -> bool {
         let is_free = self.senders.lowest().is_none() && self.receiver.status().is_none();
         // Interim snapshots may have followed the state down, while the ordinary one takes the space.
-        let spared = self.newest().and_then(|newest| self.spared(newest.slot));
-        let ordinary = self.known.iter().find(|meta| Some(meta.slot) == spared);
+        let base = self.newest().map(|newest| self.interim.base_of(newest.slot));
+        let ordinary = self.known.iter().find(|meta| Some(meta.slot) == base);
         ordinary.or(self.known.last()).is_some_and(|kept| self.shrinking.is_due(kept, size))
             && is_free
             && self.maker.retry.is_due(now)

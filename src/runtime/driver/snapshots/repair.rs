@@ -1,4 +1,4 @@
-//! Moves the snapshot that repairs a diverged state, by the ordinary snapshot transfer.
+//! Moves the snapshot that repairs a diverged state or ends a backlog, by the ordinary snapshot transfer.
 //!
 //! # Invariants
 //!
@@ -43,11 +43,26 @@ struct Fetch {
     peer_timeout: Duration,
     held_bytes: u64,
     progressed_at: Time,
+    /// Whether it only spares the replica a backlog (N18).
+    is_optional: bool,
 }
 
 impl Repair {
     pub(super) fn is_fetching(&self) -> bool {
         self.fetch.is_some()
+    }
+
+    pub(super) fn make_optional(&mut self) {
+        self.fetch.iter_mut().for_each(|fetch| fetch.is_optional = true);
+    }
+
+    pub(super) fn is_optional(&self) -> bool {
+        self.fetch.as_ref().is_some_and(|fetch| fetch.is_optional)
+    }
+
+    /// Lets the apply task go on with its backlog, if the source has nothing to offer.
+    pub(super) fn on_refused(&mut self, peer: ReplicaId) {
+        self.fetch.take_if(|fetch| fetch.is_optional && fetch.source == Some(peer));
     }
 
     /// Keeps waiting for a source that is still making its image.
@@ -101,13 +116,14 @@ impl Snapshots {
                 .pause_after(self.repair.abandoned),
             held_bytes: 0,
             progressed_at: now,
+            is_optional: false,
         }));
     }
 
     /// Passes the downloaded snapshot to the apply task. `None` if it cannot be read.
-    pub(super) fn finish_repair(&mut self, meta: SnapshotMeta, image: Option<Image>) {
+    pub(super) fn finish_repair(&mut self, meta: SnapshotMeta, image: Option<Image>, now: Time) {
         if let Some((fetch, image)) = self.repair.fetch.take().zip(image) {
-            self.repair.abandoned = 0;
+            self.on_fetched(&fetch, now);
             // The apply task may have stopped.
             let _ = fetch.snapshot_tx.send((meta, image));
         } else {
@@ -115,9 +131,17 @@ impl Snapshots {
         }
     }
 
-    pub(crate) fn tend_repair(&mut self, deps: &mut Deps<'_>, now: Time) {
-        self.write_repair_image(deps, now);
-        self.fetch_repair_image(deps, now);
+    fn on_fetched(&mut self, fetch: &Fetch, now: Time) {
+        self.repair.abandoned = 0;
+        self.catch_up.on_copied(now.since(fetch.began));
+    }
+
+    #[inline]
+    pub(super) fn tend_repair(&mut self, deps: &mut Deps<'_>, now: Time) {
+        if self.repair.is_busy() {
+            self.write_repair_image(deps, now);
+            self.fetch_repair_image(deps, now);
+        }
     }
 
     fn write_repair_image(&mut self, deps: &mut Deps<'_>, now: Time) {
@@ -134,8 +158,8 @@ impl Snapshots {
 
     fn fetch_repair_image(&mut self, deps: &Deps<'_>, now: Time) {
         // The apply task has taken a streamed copy.
-        if self.repair.fetch.take_if(|fetch| fetch.snapshot_tx.is_closed()).is_some() {
-            self.repair.abandoned = 0;
+        if let Some(fetch) = self.repair.fetch.take_if(|fetch| fetch.snapshot_tx.is_closed()) {
+            self.on_fetched(&fetch, now);
         }
         let Some(fetch) = &mut self.repair.fetch else { return };
         // Such a copy has its own timeouts.
@@ -160,7 +184,7 @@ impl Snapshots {
             tracing::warn!(
                 replica = deps.env.id.number(),
                 source = fetch.source.map(ReplicaId::number),
-                "cannot fetch the snapshot for a repair"
+                "cannot fetch the snapshot for a repair or a catch-up"
             );
             self.deferred = None;
             self.repair.fetch = None;

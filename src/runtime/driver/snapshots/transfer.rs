@@ -117,6 +117,9 @@ impl Snapshots {
             }
             SnapshotFrame::Nothing { .. } => {
                 self.receiver.refused(from);
+                if self.receiver.status().is_none() {
+                    self.repair.on_refused(from);
+                }
                 None
             }
             SnapshotFrame::Preparing { bytes } => {
@@ -292,7 +295,7 @@ impl Snapshots {
                 }
                 self.senders.was_read(&request, read.ok().flatten());
             }
-            SnapshotEvent::Opened(meta, opened) => return self.on_opened(deps, meta, opened),
+            SnapshotEvent::Opened(meta, opened) => return self.on_opened(deps, meta, opened, now),
             SnapshotEvent::Removed(Ok(known)) => {
                 self.replace_known(known);
             }
@@ -331,9 +334,10 @@ impl Snapshots {
         deps: &Deps<'_>,
         meta: SnapshotMeta,
         opened: Result<Option<Image>, StorageError>,
+        now: Time,
     ) -> Option<SnapshotMeta> {
         if self.repair.is_fetching() {
-            self.finish_repair(meta, opened.ok().flatten());
+            self.finish_repair(meta, opened.ok().flatten(), now);
             return None;
         }
 
@@ -395,6 +399,7 @@ impl Snapshots {
 
     /// Advances all snapshot work: making, receiving, sending and trimming.
     pub(crate) fn tend_snapshots(&mut self, deps: &mut Deps<'_>, now: Time) {
+        self.tend_repair(deps, now);
         if self.on_disk.is_some() {
             self.tend_incoming(deps, now);
             self.tend_images(deps, now);
@@ -407,7 +412,9 @@ impl Snapshots {
         }
 
         let committed = self.state_wanted_above(deps.env).unwrap_or(deps.replica.committed());
-        let applied = deps.env.shared.applied();
+        // An apply task that waits for the snapshot leaves the CPU to the download.
+        let applied = self.repair.wanted_above().unwrap_or_else(|| deps.env.shared.applied());
+        self.tend_catch_up(deps);
         if let Some((from, above)) = self.deferred.take()
             && committed <= above
         {

@@ -45,18 +45,18 @@ impl Snapshots {
 
     /// Removes old snapshots that no peer is reading, and returns the last slot that may be trimmed.
     fn prune(&mut self, deps: &Deps<'_>, now: Time) -> Slot {
-        let newest = self.newest_held(deps.log.reported());
-        let Some(needed) = newest.map(|slot| self.oldest_needed(deps.confirmed, slot)) else {
-            return Slot::ZERO;
-        };
+        let Some(newest) = self.newest_held(deps.log.reported()) else { return Slot::ZERO };
         self.senders.forget_silent(now);
 
         // Removing an image that a peer is reading would restart its download, perhaps forever.
-        let below = self.senders.lowest().map_or(needed, |slot| slot.min(needed));
+        let below = self.senders.lowest().map_or(newest, |slot| slot.min(newest));
         let shallow = self.shallow.take_if(|meta| meta.slot < below);
-        let spared = newest.and_then(|slot| self.spared(slot));
+        let spared = self.spared(deps, newest);
         let is_unused = |meta: &SnapshotMeta| meta.slot < below && Some(meta.slot) != spared;
-        if shallow.is_some() || self.known.iter().any(is_unused) {
+        // The store counts the space of an older image as free until it hears that the image stays.
+        let is_news = core::mem::replace(&mut self.pruned_for, newest) != newest;
+        if is_news && self.known.len() > 1 || shallow.is_some() || self.known.iter().any(is_unused)
+        {
             self.submit_snapshot_job(SnapshotJob::Remove { below, spared });
         }
 

@@ -188,7 +188,7 @@ impl Snapshots {
         may_stage: bool,
     ) -> Option<CopyRequest> {
         // A verdict or a panic has its own evidence, and an incomplete state has nothing to lose.
-        let needs_evidence = !self.repair.is_fetching()
+        let needs_evidence = (!self.repair.is_fetching() || self.repair.is_optional())
             && !deps.env.shared.is_incomplete()
             && deps.links.releases().knows(to, CONFIRMATIONS);
         let confirmed_at =

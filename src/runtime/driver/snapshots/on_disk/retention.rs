@@ -18,7 +18,7 @@ const RESERVES_IF_UNKNOWN: u64 = 16;
 
 impl OnDisk {
     /// Returns the amount of log that is as costly to send as an image.
-    fn lag_bytes_max(&self, options: &NodeOptions) -> u64 {
+    pub(in super::super) fn lag_bytes_max(&self, options: &NodeOptions) -> u64 {
         let reserve = options.trim_reserve_bytes;
         match self.state_bytes {
             0 => self.image_bytes.max(reserve.saturating_mul(RESERVES_IF_UNKNOWN)),

@@ -20,6 +20,9 @@ use crate::locations::{Holds, Location, Locations};
 /// Records at most this far apart are read together.
 const RUN_GAP_MAX: u64 = 1024;
 
+/// Up to this many committed slots without a record are listed one by one.
+const LOST_SLOTS_MAX: u64 = 1 << 20;
+
 /// One group's logged state, with locations in place of values.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
@@ -286,6 +289,15 @@ impl Group {
         // Only chosen slots are trimmed.
         self.commit(through, segments);
         self.locations.forget(through, |location| segments.lose(location));
+    }
+
+    /// Makes up for a lost record of a trim, as far as the count of records proves it: each untrimmed
+    /// slot has had one. Otherwise all the slots that a snapshot has skipped would be listed as lost.
+    pub(crate) fn infer_trim(&mut self, segments: &mut Segments) {
+        let proven = self.committed.number().saturating_sub(self.records);
+        if proven.saturating_sub(self.trimmed.number()) > LOST_SLOTS_MAX {
+            self.trim(Slot::new(proven), segments);
+        }
     }
 
     /// Returns the first and last slot that have a value.

@@ -330,6 +330,10 @@ impl<F: FileSystem> Reading<'_, F> {
                     return Err(corrupt(self.dir.display(), why));
                 }
 
+                for group in self.groups.values_mut() {
+                    group.infer_trim(&mut self.segments);
+                }
+
                 let tail = self.end_of_log(&segment, head, &scan, &records, run[0]);
                 let is_end_known = segment.ends_at(scan.end.offset);
                 return match segment.unreadable {

@@ -405,6 +405,28 @@ fn damaged_oldest_segment_does_not_undo_the_trim() {
     );
 }
 
+/// After a restore, a snapshot skips trillions of slots. Listing them as lost would exhaust memory.
+#[test]
+fn lost_record_of_a_long_skip_loses_no_more_slots_than_the_log_had_records() {
+    const MANY: u64 = 1 << 22;
+    let fs = SimFs::new();
+    let mut log = open(&fs).unwrap();
+    let skip = [Write::Trimmed(Slot::new(MANY)), Write::Committed(Slot::new(MANY))];
+    log.write([accepted(1, 1, value(0x71, 20))].into_iter().chain(skip).collect()).unwrap();
+    log.write(vec![accepted(MANY + 1, 1, value(0x72, 20))]).unwrap();
+    log.write(vec![accepted(MANY + 2, 1, value(0x73, 20))]).unwrap();
+    drop(log);
+
+    let path = newest_segment(&fs);
+    let bytes = fs.contents(&path).unwrap();
+    let find = |seed| bytes.windows(9).position(|window| window == [seed; 9]).unwrap();
+    fs.overwrite(&path, find(0x71), &vec![0xee; find(0x72) - find(0x71)]);
+
+    let Recovered { trimmed, committed, lost, .. } = open(&fs).unwrap().recovered;
+    assert_eq!(committed, Slot::new(MANY));
+    assert!(trimmed < committed && lost.len() < 20, "{trimmed}, and {} lost", lost.len());
+}
+
 /// Regression: on a full disk, a start reclaims space from the end of the log, which may hold the
 /// only evidence of a loss. A crash before the start wrote its own segment left a log that had
 /// silently lost a vote.

@@ -4,6 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use paxos_core::ids::{LogClock, Slot};
 
+use crate::base::floor::floor_at;
+
 /// The position and time of a command in the log. Every replica sees the same values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Context {
@@ -30,9 +32,20 @@ impl Context {
     }
 
     /// Returns the command's slot in the log. Commands of one batch share a slot, so it is not a
-    /// unique id: keep a counter in the state for that.
+    /// unique id: keep a counter in the state for that. Slots keep rising through a restore or a
+    /// recovery.
     pub fn slot(&self) -> Slot {
         self.slot
+    }
+
+    /// Returns a number above all that were handed out before the last restore or recovery, or 0 if
+    /// there was none. It never falls, and may also rise between restores.
+    ///
+    /// A counter in the state goes back with a restore. Take its next value as
+    /// `counter.max(cx.floor()) + 1`, and no id or fencing token is used twice. docs/backup.md has the
+    /// limits, under "Numbers after a restore".
+    pub fn floor(&self) -> u64 {
+        floor_at(self.slot)
     }
 
     /// Returns the log's time, in whole milliseconds. It follows the voters' wall clocks, but never

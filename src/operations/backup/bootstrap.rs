@@ -144,7 +144,12 @@ impl Bootstrapper<'_> {
 
     fn end(mut self) -> Result<Recovered, BackupError> {
         self.bootstrap()?;
-        let bootstrap = self.bootstrap.take().expect("bootstrapping has begun");
+        let mut bootstrap = self.bootstrap.take().expect("bootstrapping has begun");
+        // Without a slot, the replica would pass for a new one, and take no floor (B13).
+        if bootstrap.next() == Slot::FIRST {
+            bootstrap.fill(Value::Noop);
+        }
+
         let (last, batch) = bootstrap.finish();
         if let Some(batch) = batch {
             self.storage.write(batch)?;

@@ -423,6 +423,7 @@ impl Driver {
                 }
                 WorkerEvent::Timer(timer) => self.scheduler.on_timer_command(timer),
                 WorkerEvent::Synced => self.snapshots.on_synced(deps!(self, snapshots), now),
+                WorkerEvent::Floor(reached) => self.on_floor(reached),
                 WorkerEvent::Snapshot(event) => {
                     if let Some(meta) =
                         self.snapshots.on_snapshot_event(deps!(self, snapshots), event, now)
@@ -469,7 +470,7 @@ impl Driver {
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
                 #[cfg(all(feature = "service", feature = "sim"))]
-                Control::Campaign => self.replica.campaign_now(now),
+                Control::Campaign => self.campaign_now(),
                 #[cfg(feature = "service")]
                 Control::CommitApplied => {
                     self.snapshots.replay_as_survivor(&self.env, &mut self.replica, now);

@@ -101,6 +101,7 @@ mod approvals;
 mod clocks;
 mod comparisons;
 mod env;
+mod floor;
 mod history;
 mod hosting;
 mod inputs;
@@ -136,6 +137,7 @@ use self::approvals::Approvals;
 use self::clocks::ClockWatch;
 use self::comparisons::Comparisons;
 use self::env::Env;
+use self::floor::Ascent;
 use self::hosting::Hosting;
 use self::inputs::Intake;
 use self::leadership::{Condition, Leadership};
@@ -170,6 +172,8 @@ pub(crate) struct Driver {
     snapshots: Snapshots,
     comparisons: Comparisons,
     hosting: Hosting,
+    /// Present while a bootstrapped replica must not campaign, because it is below its floor.
+    ascent: Option<Box<Ascent>>,
     timer: Timer,
     stop: Option<StopReason>,
 }
@@ -293,6 +297,9 @@ impl Driver {
         }
         if self.env.audit_subject().is_some() {
             self.tend_comparisons(now);
+        }
+        if self.ascent.is_some() {
+            self.tend_ascent(now);
         }
         self.snapshots.tend_snapshots(deps!(self, snapshots), now);
         self.links.retry_announcements(&self.env, |peer| self.hosting.is_host(peer), now);

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::base::clock::Clock;
 use crate::equal_states::audit::Budget;
+use crate::runtime::driver::floor::Ascent;
 use crate::runtime::driver::inputs::Intake;
 use crate::runtime::driver::snapshots::SnapshotInit;
 use crate::runtime::driver::timers::Timer;
@@ -86,6 +87,7 @@ impl Driver {
             snapshots: Snapshots::new(snapshots, options, config.election_timeout, now),
             comparisons: Comparisons::default(),
             hosting: Hosting::default(),
+            ascent: None,
             timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stop: None,
             replica,
@@ -115,6 +117,11 @@ impl Driver {
         self.timing.keep_fixed(&self.env, fixed);
     }
 
+    /// Keeps the replica from campaigning until it is at its floor.
+    pub(crate) fn begin_ascent(&mut self) {
+        self.ascent = Some(Box::new(Ascent::Replaying));
+    }
+
     pub(crate) fn enable_early_apply(&mut self) {
         self.log.allow_early_apply();
     }
@@ -131,7 +138,9 @@ impl Driver {
     }
 
     pub(crate) fn campaign_now(&mut self) {
-        self.replica.campaign_now(self.env.shared.clock.now());
+        if self.ascent.is_none() {
+            self.replica.campaign_now(self.env.shared.clock.now());
+        }
     }
 
     /// Redirects the messages for the apply task to `tap`, and returns the original sender.

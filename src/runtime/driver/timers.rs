@@ -5,7 +5,7 @@ use paxos_core::port::DiskSpace;
 
 use crate::base::clock::{Alarm, earliest};
 use crate::runtime::driver::timing::Stretched;
-use crate::runtime::driver::{Changes, Driver};
+use crate::runtime::driver::{Changes, Driver, floor};
 use crate::runtime::mailbox::{ApplyMsg, Source};
 use crate::runtime::shared::Closing;
 use crate::runtime::wire::frame::Refusal;
@@ -74,7 +74,9 @@ impl Driver {
 
         self.check_own_fitness(now);
         Changes::hold_promotions(deps!(self, membership, now), now);
-        self.replica.handle_timeout(now);
+        if self.ascent.is_none() {
+            self.replica.handle_timeout(now);
+        }
     }
 
     fn check_own_fitness(&mut self, now: Time) {
@@ -234,7 +236,9 @@ impl Driver {
     /// harmless, and rearming has a cost.
     pub(super) fn arm(&mut self, now: Time) {
         let is_quiescent = self.hosting.is_quiescent();
-        let timers = if is_quiescent {
+        let timers = if self.ascent.is_some() {
+            Some(now.after(floor::POLL_PAUSE))
+        } else if is_quiescent {
             self.leadership.check_at()
         } else {
             self.hosting.timers_due(self.timer.wake_at)

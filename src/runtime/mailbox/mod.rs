@@ -81,6 +81,8 @@ pub(crate) enum ApplyMsg {
     },
     /// Has the state machine sync its state.
     Sync,
+    /// Moves the state to its floor, now that it includes all initial slots.
+    Floor,
     /// Records the state of an app. It is idle if nothing was applied since that was scheduled.
     Record {
         is_idle: bool,
@@ -123,6 +125,7 @@ impl ApplyMsg {
             Self::Values { .. }
             | Self::Image { .. }
             | Self::Sync
+            | Self::Floor
             | Self::Record { .. }
             | Self::Timer
             | Self::Resume(_)
@@ -209,6 +212,8 @@ pub(crate) enum WorkerEvent {
     },
     /// The state is durable through the slot of that head.
     Synced,
+    /// The apply task's reply to [`ApplyMsg::Floor`]: the slot that it is at now, or the obstacle.
+    Floor(Result<Slot, &'static str>),
     /// What the state wants in the log has changed.
     Schedule(Schedule),
     /// The apply task's reply to [`ApplyMsg::Timer`].

@@ -54,6 +54,7 @@ impl Timelines {
             | ApplyMsg::Fail(..)
             | ApplyMsg::Image { .. }
             | ApplyMsg::Sync
+            | ApplyMsg::Floor
             | ApplyMsg::Record { .. }
             | ApplyMsg::Timer
             | ApplyMsg::Resume(_)

@@ -5,13 +5,12 @@ use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::sim::Rng;
 
+use crate::base::floor::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::service::lineage::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
 use crate::service::lineage::verdict::Verdict::{self, Continue, Obey, Refuse, Yield};
 use crate::service::lineage::verdict::{is_outdated_contact, judge};
 use crate::service::protocol::description::{Description, Round, Standing, View};
-use crate::service::protocol::orders::{
-    Lineage, Order, ROUND_FLOOR_MIN, Sighting, next_round_floor,
-};
+use crate::service::protocol::orders::{Lineage, Order, Sighting};
 use crate::service::protocol::profile::{Origin, Profile, Source};
 
 const OLD: ClusterId = ClusterId::new(1);

@@ -7,10 +7,10 @@ use paxos_core::ids::GroupId;
 use paxos_env::time;
 use tokio::time::sleep;
 
+use crate::base::floor::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::runtime::mailbox::Control;
 use crate::runtime::shared::Shared;
 use crate::runtime::status::Leadership;
-use crate::service::protocol::orders::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::service::protocol::profile::wall_millis;
 use crate::service::state::State;
 

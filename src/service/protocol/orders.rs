@@ -6,37 +6,16 @@ use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::KeyPin;
 use serde::{Deserialize, Serialize};
 
+use crate::base::floor::{FLOOR_EPOCH_MILLIS, MILLIS_PER_ROUND, next_round_floor};
+
 const ORDERS_MAX: usize = 64;
 const IDLE_MEMBERS_MAX: usize = 32;
 const SIGHTINGS_MAX: usize = 1024;
-
-/// Floors count hundredths of a second since 2025, which keeps tokens below 2^53 until 2068.
-const FLOOR_EPOCH_MILLIS: i64 = 1_735_689_600_000;
-const MILLIS_PER_ROUND: i64 = 10;
-/// The least step between two floors: one second.
-const FLOOR_STEP: u64 = 100;
-/// A clock that is behind the previous floor by less than this, a minute, is taken to be right.
-const CLOCK_TOLERANCE: u64 = 6000;
-/// The lowest floor, and the step between two floors if the clock is behind.
-pub(crate) const ROUND_FLOOR_MIN: u64 = 1 << 24;
-/// Keeps a token within 63 bits, whatever the clock says.
-const ROUND_FLOOR_MAX: u64 = 1 << 46;
 
 /// Returns the wall time at which a floor was set, if the clock was right.
 pub(crate) fn millis_of_floor(floor: u64) -> u64 {
     let elapsed = floor.saturating_mul(MILLIS_PER_ROUND.unsigned_abs());
     elapsed.saturating_add(FLOOR_EPOCH_MILLIS.unsigned_abs())
-}
-
-/// Returns a round above those used since the floor `previous`, given the wall time. Rule B12.
-pub(crate) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
-    let elapsed = now_millis.saturating_sub(FLOOR_EPOCH_MILLIS) / MILLIS_PER_ROUND;
-    let from_clock = u64::try_from(elapsed).unwrap_or(0).min(ROUND_FLOOR_MAX);
-    if from_clock + CLOCK_TOLERANCE >= previous.max(ROUND_FLOOR_MIN) {
-        from_clock.max(previous + FLOOR_STEP).max(ROUND_FLOOR_MIN)
-    } else {
-        previous.saturating_add(ROUND_FLOOR_MIN)
-    }
 }
 
 /// An operator's decision to give up a cluster.

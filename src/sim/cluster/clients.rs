@@ -13,6 +13,7 @@ use super::app::{Call, Client, Command, MAIN, PANIC, Sample};
 use super::checks::history::Observation;
 use super::node::Node;
 use super::outcome::Check;
+use super::plan::Action;
 use super::site::Site;
 use super::world::Process;
 use crate::sim::{Rng, digest_of};
@@ -97,6 +98,10 @@ impl Sent {
         if let Ok(sample) = *result {
             site.world.record(format_args!("a client sees {} of {group}", sample.head));
             site.outcome.borrow_mut().coverage.writes += u64::from(write.is_some());
+            // Numbers are promised to rise only while the clocks are right.
+            if write.is_some() && !site.has_begun(Action::ClockJump) {
+                site.check(history.check_floor(cluster, group, sent_at, sample.head));
+            }
             site.check(
                 history.observe(Observation { cluster, group, write, sent_at, sample }, site.now()),
             );

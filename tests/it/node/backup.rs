@@ -132,6 +132,7 @@ async fn bootstraps_from_backup_of_running_cluster() {
         // Slots continue above the snapshot's.
         let applied = soon("a slot", client.execute_at(Op::Mark(0))).await.unwrap();
         assert!(applied.slot > made.slot && applied.reply == 2, "{applied:?}");
+        assert_eq!(applied.slot > Slot::new(1 << 37), replicas == 1, "a sole member takes a floor");
         for place in 0..replicas {
             let node = new.node(place);
             until("a follower", || node.status().replica.applied >= applied.slot).await;

@@ -9,5 +9,6 @@ mod https;
 #[cfg(feature = "s3")]
 mod locked;
 mod lost_voters;
+mod numbers;
 mod restores;
 mod schedule;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 use paxos::tables::{AnyIndex, AnyTable, Duplicate, Index, Table, Tables, Transaction, View};
@@ -15,8 +15,8 @@ use crate::support::simulation::simulate;
 
 const SEQUENCES: Table<String, u64> = Table::new("sequences");
 
-fn next_id(tx: &mut Transaction, sequence: &str) -> u64 {
-    let id = tx.get(SEQUENCES, sequence).unwrap_or(0) + 1;
+fn next_id(tx: &mut Transaction, cx: &Context, sequence: &str) -> u64 {
+    let id = tx.get(SEQUENCES, sequence).unwrap_or(0).max(cx.floor()) + 1;
     tx.insert(SEQUENCES, sequence, &id);
     id
 }
@@ -26,8 +26,8 @@ const BY_EMAIL: Index<String, u64, String> = Index::new("by_email", EMAILS, Stri
 
 const OUTBOX: Table<u64, String> = Table::new("outbox");
 
-fn post(tx: &mut Transaction, text: &String) {
-    let id = next_id(tx, "outbox");
+fn post(tx: &mut Transaction, cx: &Context, text: &String) {
+    let id = next_id(tx, cx, "outbox");
     tx.insert(OUTBOX, &id, text);
 }
 
@@ -44,19 +44,19 @@ impl TableApp for Club {
     type Command = Command;
     type Reply = ();
     type Error = Duplicate;
-    const TABLES: &[&dyn AnyTable] = &[&SEQUENCES, &EMAILS, &OUTBOX, &PLAYERS];
+    const TABLES: &[&dyn AnyTable] = &[&SEQUENCES, &EMAILS, &OUTBOX, &LEASES, &PLAYERS];
     const INDEXES: &[&dyn AnyIndex] = &[&BY_EMAIL, &BY_NICKNAME];
 
-    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), Duplicate> {
+    fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<(), Duplicate> {
         match command {
             Command::Join(email) => {
-                let id = next_id(tx, "members");
+                let id = next_id(tx, cx, "members");
                 tx.try_insert(EMAILS, &id, &email)?;
-                post(tx, &format!("Welcome, {email}"));
+                post(tx, cx, &format!("Welcome, {email}"));
             }
             Command::Leave(id) => {
                 if let Some(email) = tx.remove(EMAILS, &id) {
-                    post(tx, &format!("Goodbye, {email}"));
+                    post(tx, cx, &format!("Goodbye, {email}"));
                 }
             }
             Command::SentThrough(id) => _ = tx.remove_range(OUTBOX, ..=id),
@@ -131,6 +131,23 @@ async fn until_sent(node: &AppNode<Tables<Club>>) {
     timeout(Duration::from_secs(60), sent).await.unwrap().unwrap();
 }
 
+const LEASES: Table<String, Lease> = Table::new("leases");
+
+#[derive(Deserialize, Serialize)]
+struct Lease {
+    holder: String,
+    until: SystemTime,
+}
+
+fn acquire(tx: &mut Transaction, cx: &Context, name: &str, holder: String) -> Option<u64> {
+    if tx.get(LEASES, name).is_some_and(|lease| lease.holder != holder && cx.now() < lease.until) {
+        return None;
+    }
+
+    tx.insert(LEASES, name, &Lease { holder, until: cx.now() + Duration::from_secs(10) });
+    Some(next_id(tx, cx, "leases"))
+}
+
 const BY_NICKNAME: Index<String, u64, Player> =
     Index::optional("by_nickname", PLAYERS, |player: &Player| player.nickname.clone()).unique();
 
@@ -162,6 +179,21 @@ fn second_member_with_an_email_is_refused() {
     assert!(join().is_ok());
     assert_eq!(join().unwrap_err().index, "by_email");
     assert_eq!(tx.len(OUTBOX), 1);
+}
+
+#[test]
+fn lease_has_one_holder_and_its_token_rises_to_the_floor() {
+    let mut tx = Transaction::new::<Club>();
+    let mut ask = |slot, seconds, holder: &str| {
+        let cx = Context::new(Slot::new(slot), UNIX_EPOCH + Duration::from_secs(seconds));
+        acquire(&mut tx, &cx, "printer", holder.to_owned())
+    };
+
+    assert_eq!(ask(1, 0, "ada"), Some(1));
+    assert_eq!(ask(2, 5, "ada"), Some(2));
+    assert_eq!(ask(3, 14, "bob"), None);
+    assert_eq!(ask(4, 15, "bob"), Some(3));
+    assert_eq!(ask(70_000_000_000_001, 99, "ada"), Some(70_000_000_000_001));
 }
 
 #[test]
@@ -208,7 +240,7 @@ fn outbox_keeps_up_with_eight_writers() {
 #[test]
 fn manual_shows_this_code() {
     let blocks: Vec<_> = include_str!("../../../docs/recipes.md").split("```rust\n").collect();
-    assert_eq!(blocks.len(), 7);
+    assert_eq!(blocks.len(), 8);
     for block in blocks[1..].iter().map(|rest| rest.split("```").next().unwrap()) {
         assert!(include_str!("recipes.rs").contains(block), "the source differs from:\n{block}");
     }

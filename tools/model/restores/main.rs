@@ -13,6 +13,12 @@ mod rules;
 mod world;
 
 /// The library's own files.
+#[path = "../../../src/base"]
+#[allow(dead_code, reason = "the library uses more of it")]
+mod base {
+    pub(crate) mod floor;
+}
+
 #[path = "../../../src/service"]
 #[allow(dead_code, reason = "the library uses more of them")]
 mod service {

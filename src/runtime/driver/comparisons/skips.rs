@@ -186,6 +186,27 @@ impl Comparisons {
         }
     }
 
+    /// Stands in for the leader while the only member of a group replays its initial slots. The
+    /// skips need no place in the log, because a snapshot replaces it before any peer joins. Rule B13.
+    pub(crate) fn replay_alone(&mut self, deps: &Deps<'_>) {
+        let Some(skips) = deps.env.shared.skips.get() else { return };
+        let mut rules = skips.rules();
+        let last = deps.replica.committed();
+        rules.recover_through(last);
+
+        if rules.last_read() >= last
+            && let Some(entry @ Entry::Skip { slot, .. }) = rules.proposal(&self.view(deps))
+        {
+            tracing::warn!(
+                replica = deps.env.id.number(),
+                "skipped the commands that panic in {slot}"
+            );
+            let unused = rules.last_read().next();
+            rules.on_chosen(unused, Some(entry));
+        }
+        self.resume_if_decided(deps, &rules);
+    }
+
     fn resume_if_decided(&mut self, deps: &Deps<'_>, rules: &Skips) {
         if self.skipping.is_paused
             && !deps.snapshots.is_replacing_state(deps.env)

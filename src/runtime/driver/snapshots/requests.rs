@@ -5,6 +5,7 @@
 
 use paxos_core::ids::{Slot, Time};
 use paxos_core::replica::Replica;
+use paxos_core::snapshot::SnapshotMeta;
 
 use super::{Deps, Snapshots};
 use crate::runtime::driver::Env;
@@ -18,6 +19,11 @@ pub(super) struct HeldSnapshotRequest {
 }
 
 impl Snapshots {
+    /// Returns the durable snapshot of exactly this slot, full or shallow.
+    pub(crate) fn snapshot_of(&self, slot: Slot) -> Option<SnapshotMeta> {
+        self.held(slot).filter(|meta| meta.slot == slot).cloned()
+    }
+
     pub(crate) fn on_snapshot_request(
         &mut self,
         deps: &Deps<'_>,

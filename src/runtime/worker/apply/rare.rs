@@ -56,6 +56,7 @@ impl Untyped {
                 self.record_machine_routinely().await;
             }
             Work::Sync => self.begin_sync()?,
+            Work::Floor => self.move_to_floor()?,
             Work::Synced(slot, result) => self.on_synced(slot, result).await?,
             Work::Restore(meta, image) => self.restore(meta, image).await?,
             Work::Copy(job) => self.work_on_copy(*job).await?,

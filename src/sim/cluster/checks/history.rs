@@ -2,10 +2,11 @@
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use paxos_core::ids::{ClusterId, GroupId};
+use paxos_core::ids::{ClusterId, GroupId, Slot};
 
-use super::recorder::{FOUNDING, Head, STEP, TIMER, WRITE};
+use super::recorder::{Entry, FOUNDING, Head, STEP, TIMER, WRITE};
 use crate::sim::Rng;
 use crate::sim::cluster::app::{Command, Program, Replayed, Sample, triggers_bug};
 use crate::sim::cluster::outcome::{Broken, Check};
@@ -31,6 +32,8 @@ struct Timeline {
     seen: Vec<(Duration, Head)>,
     /// After `recover-groups`, requests before this time may still reach the replaced group.
     forked_until: Option<Duration>,
+    /// The highest slot that clients of any cluster had seen when the operator gave that order.
+    floor: Slot,
 }
 
 impl Timeline {
@@ -126,6 +129,32 @@ impl History {
         Ok(())
     }
 
+    /// Rule B13: checks the slot of a write that a client has sent to this cluster.
+    pub(crate) fn check_floor(
+        &self,
+        cluster: ClusterId,
+        group: GroupId,
+        sent_at: Duration,
+        write: Head,
+    ) -> Result<(), Broken> {
+        let Some(timeline) = self.timelines.get(&(cluster, group)) else { return Ok(()) };
+        let Timeline { floor, forked_until, .. } = *timeline;
+        let is_above =
+            |entry: Rc<Entry>| floor < entry.cx.slot() && floor.number() <= entry.cx.floor();
+        if forked_until > Some(sent_at) || write.last().is_some_and(is_above) {
+            return Ok(());
+        }
+
+        let detail = format!("{group} of cluster {cluster} has {write}, after {floor}");
+        Err(Check::Writes.broken("a restore or a recovery hands out a number again", detail))
+    }
+
+    fn highest_seen(&self, group: GroupId) -> Slot {
+        let of_group = self.observations.iter().filter(|observation| observation.group == group);
+        let entries = of_group.filter_map(|observation| observation.sample.head.last());
+        entries.map(|entry| entry.cx.slot()).max().unwrap_or_default()
+    }
+
     /// Returns what a cluster must have now.
     pub(crate) fn heads(&self, cluster: ClusterId) -> Heads {
         let own = self
@@ -157,13 +186,26 @@ impl History {
     pub(crate) fn begin(&mut self, cluster: ClusterId, heads: Heads) {
         self.timelines.retain(|(of, _), _| *of != cluster);
         for (group, kept) in heads {
-            self.timelines.insert((cluster, group), Timeline { kept, ..Timeline::default() });
+            let timeline =
+                Timeline { kept, floor: self.highest_seen(group), ..Timeline::default() };
+            self.timelines.insert((cluster, group), timeline);
         }
+    }
+
+    /// Records that a successor has replaced a group, whose clients had seen `acknowledged`.
+    pub(crate) fn note_successor(
+        &mut self,
+        cluster: ClusterId,
+        group: GroupId,
+        acknowledged: Head,
+    ) {
+        let timeline = self.timelines.entry((cluster, group)).or_default();
+        timeline.floor = acknowledged.last().map(|entry| entry.cx.slot()).unwrap_or_default();
     }
 
     /// Records an order to replace a group with a successor that has at least `kept`.
     pub(crate) fn fork(&mut self, cluster: ClusterId, group: GroupId, kept: Head) {
-        let timeline = Timeline { kept, seen: Vec::new(), forked_until: Some(Duration::MAX) };
+        let timeline = Timeline { kept, forked_until: Some(Duration::MAX), ..Timeline::default() };
         self.timelines.insert((cluster, group), timeline);
     }
 

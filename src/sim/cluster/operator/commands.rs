@@ -357,6 +357,9 @@ impl Site {
                 self.note(format_args!("  {report:?}"));
                 let kept = acknowledged.prefix_while(|entry| entry.cx.slot() <= report.committed);
                 self.history.borrow_mut().fork(cluster, group, self.before_possible_skip(kept));
+                if report.successor.is_some() {
+                    self.history.borrow_mut().note_successor(cluster, group, acknowledged);
+                }
                 reports.push(report);
             }
         }

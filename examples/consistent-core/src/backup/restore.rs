@@ -20,7 +20,9 @@ use paxos::operations::backup::{Backup, Progress};
 use paxos::process::console::say;
 use paxos::service::RestoreOrder;
 use paxos::storage::MemoryStorage;
-use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId, Slot};
+use paxos::types::cluster::{
+    ClusterId, Epoch, GroupId, Member, Membership, QuorumRule, ReplicaId, Slot,
+};
 
 use crate::backup;
 use crate::config::deployment;
@@ -33,6 +35,8 @@ use crate::store::image::Writer;
 use crate::store::{Command, Store};
 
 const REPLICA: ReplicaId = ReplicaId::new(1);
+/// An observer that never runs.
+const ABSENT: ReplicaId = ReplicaId::new(2);
 /// The library's backup, while it is being turned into a member.
 const STAGED: &str = "restore.backup";
 /// The magic number of etcd's database files, and its offset in them.
@@ -51,7 +55,7 @@ pub(crate) struct Target {
     /// The member's peer URL. `run` replaces it with its own
     #[arg(long, value_name = "URL", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: Url,
-    /// Raises the revision by N and drops the history, so that no revision is used twice
+    /// Raises the revision by at least N. Not needed: no revision is used twice anyway
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = 0..=BUMP_MAX)]
     bump_revision: i64,
     /// No effect: give it to `run`
@@ -90,8 +94,10 @@ pub(crate) async fn restore(
         },
         None => load(file, &mut order).await.map(|store| (store, order)).map_err(Into::into),
     };
-    let (store, order) = loaded.map_err(|error| failed(&*error))?;
-    target.create(store, order, async { Ok(()) }).await
+    let (mut store, order) = loaded.map_err(|error| failed(&*error))?;
+    // The old cluster's members and alarms do not apply to the new one.
+    store.clear_attributes();
+    target.write(&target.bump(store)?, order, async { Ok(()) }).await
 }
 
 async fn show(progress: &Progress) -> Infallible {
@@ -166,7 +172,11 @@ async fn load_export(path: &Path, order: &mut RestoreOrder) -> Result<Store, Str
 }
 
 fn memory_storage(cluster: ClusterId) -> MemoryStorage {
-    let membership = Membership::voters_only([REPLICA]).expect("one voter is a valid membership");
+    // A sole member would raise the revision, so each restore of one file would get other data.
+    let [voters, observers] = [REPLICA, ABSENT].map(|id| vec![Member::new(id)]);
+    let window = Membership::voters_only([REPLICA]).expect("one voter is valid").window();
+    let membership = Membership::new(Epoch::FIRST, voters, observers, QuorumRule::Majority, window)
+        .expect("one voter and one observer are a valid membership");
     let group = GroupId::default();
     MemoryStorage::formatted(Format { cluster, group, replica: REPLICA, membership })
 }
@@ -211,13 +221,6 @@ async fn export(store: &Store, file: &Path) -> Result<(), String> {
     exported.map(drop).map_err(|error| error.to_string())
 }
 
-/// Returns the current keys and leases of `store`, at a revision that is higher by `bump`.
-fn bumped(store: &Store, bump: i64) -> Result<Store, String> {
-    let revision = store.revision().0.checked_add(bump).ok_or("--bump-revision is too large")?;
-    let leases = store.leases().map(|(id, lease)| (id, lease.ttl));
-    Store::imported(Revision(revision), leases, store.entries().cloned())
-}
-
 impl Target {
     /// Checks what can be checked before the data is read.
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -238,25 +241,41 @@ impl Target {
         RestoreOrder::record(&self.data_dir, address).map_err(|error| error.to_string())
     }
 
-    /// Creates the member, with `store` as its state, unless `confirm` fails before the last step.
+    /// Creates the member from an imported `store`, unless `confirm` fails before the last step.
     pub(crate) async fn create(
         &self,
-        mut store: Store,
+        store: Store,
+        order: RestoreOrder,
+        confirm: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), String> {
+        let mut store = self.bump(store)?;
+        store.mark_as_imported();
+        self.write(&store, order, confirm).await
+    }
+
+    /// Returns the current keys and leases of `store`, at a revision that `--bump-revision` has raised.
+    fn bump(&self, store: Store) -> Result<Store, String> {
+        if self.bump_revision == 0 {
+            return Ok(store);
+        }
+
+        let revision = store.revision().0.checked_add(self.bump_revision);
+        let revision = revision.ok_or("--bump-revision is too large")?;
+        let leases = store.leases().map(|(id, lease)| (id, lease.ttl));
+        Store::imported(Revision(revision), leases, store.entries().cloned())
+    }
+
+    async fn write(
+        &self,
+        store: &Store,
         order: RestoreOrder,
         confirm: impl Future<Output = Result<(), String>>,
     ) -> Result<(), String> {
         let dir = &self.data_dir;
-        // The old cluster's members and alarms do not apply to the new one.
-        store.clear_attributes();
-
-        if self.bump_revision > 0 {
-            store = bumped(&store, self.bump_revision)?;
-        }
-
         let staged = dir.join(STAGED);
         // Left by an interrupted attempt. If it cannot be removed, the export reports it.
         let _removed = fs::remove_file(&staged);
-        export(&store, &staged).await?;
+        export(store, &staged).await?;
 
         let backup = Backup::open(&staged).map_err(|error| error.to_string());
         let restored = confirm

@@ -168,6 +168,12 @@ impl StateMachine for Machine {
         command.cost() > 0
     }
 
+    fn raise_floor(&mut self, floor: u64) {
+        let mut store = self.store();
+        store.raise_revision(Revision(floor.cast_signed()));
+        self.hub.reset(&store);
+    }
+
     fn is_in_memory(&self) -> bool {
         true
     }

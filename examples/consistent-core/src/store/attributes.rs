@@ -13,6 +13,8 @@ use server_kit::digest;
 pub(crate) const NO_SPACE: &str = "alarm/nospace/";
 /// The same for `CORRUPT` alarms. The front end enforces them, not the store.
 pub(crate) const CORRUPT: &str = "alarm/corrupt/";
+/// The revision of an import, until the member's first start.
+pub(super) const IMPORTED_AT: &str = "imported-at";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attributes {

@@ -1,6 +1,9 @@
-//! Builds a store from the keys and leases of another one, such as a running etcd.
+//! Builds a store from the keys and leases of another one, such as a running etcd or a backup.
+
+use bytes::Bytes;
 
 use crate::store::Store;
+use crate::store::attributes::IMPORTED_AT;
 use crate::store::entry::{KeyValue, LeaseId, Revision};
 use crate::store::history::History;
 
@@ -29,6 +32,32 @@ impl Store {
             store.history.restore_entry(entry);
         }
         Ok(store)
+    }
+
+    /// Lets the next [`Store::raise_revision`] keep the revision, because no write has been lost.
+    pub(crate) fn mark_as_imported(&mut self) {
+        self.attributes.set(IMPORTED_AT, Some(self.revision_bytes()));
+    }
+
+    /// Continues at `floor` or above, and compacts there. Clients may have seen revisions that a
+    /// restore has lost, so their watches must end and they must read again.
+    pub(crate) fn raise_revision(&mut self, floor: Revision) {
+        let revision = self.revision_bytes();
+        let is_imported = self.attributes.under(IMPORTED_AT).any(|(_, at)| *at == revision);
+        self.attributes.set(IMPORTED_AT, None);
+        if is_imported {
+            return;
+        }
+
+        let mut history = History::starting_at(floor.max(self.revision().next()));
+        for entry in self.entries() {
+            history.restore_entry(entry.clone());
+        }
+        self.history = history;
+    }
+
+    fn revision_bytes(&self) -> Bytes {
+        self.revision().0.to_string().into()
     }
 
     fn problem_with(&self, entry: &KeyValue) -> Option<&'static str> {

@@ -366,6 +366,30 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    fn raised_revision_keeps_the_keys_and_leases_and_compacts_all_that_clients_saw(
+        commands in vec(command(), 1..40),
+        floor in 0..60_i64,
+    ) {
+        let mut before = Store::default();
+        for command in &commands {
+            before.execute(command);
+        }
+
+        let mut store = before.clone();
+        store.mark_as_imported();
+        store.raise_revision(Revision(floor));
+        prop_assert_eq!(bytes_of(&store), bytes_of(&before), "an import keeps its revision once");
+
+        store.raise_revision(Revision(floor));
+        let copy = restored(&bytes_of(&store), 7);
+        prop_assert_eq!(copy.digest(), store.digest());
+        prop_assert_eq!(copy.revision(), Revision(floor).max(before.revision().next()));
+        prop_assert_eq!(copy.trimmed(), copy.revision());
+        prop_assert!(copy.entries().eq(before.entries()));
+        prop_assert!(copy.leases().eq(before.leases()));
+    }
+
+    #[test]
     fn store_matches_the_naive_model(
         commands in vec(command(), 1..40),
         questions in vec(range(), 4),

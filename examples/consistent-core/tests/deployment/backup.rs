@@ -33,6 +33,15 @@ fn contents(cluster: &Cluster, at: u16) -> (i64, Value) {
     (all["header"]["revision"].as_i64().unwrap(), all["kvs"].clone())
 }
 
+/// Checks a restored member's keys, and that it has compacted above `seen`. Returns its revision.
+fn assert_restored(cluster: &Cluster, at: u16, seen: i64, keys: &Value) -> i64 {
+    let (revision, found) = contents(cluster, at);
+    assert_eq!(found, *keys);
+    assert!(revision > seen + 1000, "{revision} after {seen}");
+    assert!(cluster.ctl(at, &format!("get a --rev={seen}")).unwrap_err().contains("compacted"));
+    revision
+}
+
 fn assert_revoking_deletes_its_key(cluster: &Cluster, lease: &str) {
     assert!(cluster.ctl(0, &format!("lease timetolive {lease}")).unwrap().contains("TTL(3600s)"));
     cluster.ctl(0, &format!("lease revoke {lease}")).unwrap();
@@ -62,15 +71,14 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     assert!(cluster.restore("short").unwrap_err().contains("truncated"));
     cluster.restore("saved").unwrap();
     cluster.start_all();
-    assert_eq!(contents(&cluster, 2), (revision, keys.clone()));
-    assert_eq!(cluster.ctl(2, "get a --rev=2").unwrap(), "a\n1\n");
+    assert_restored(&cluster, 2, revision, &keys);
     assert_revoking_deletes_its_key(&cluster, &lease);
 
     (0..3).for_each(|at| cluster.members.wipe(at));
-    cluster.restore("exported --bump-revision=1000").unwrap();
+    let bump = 1 << 55;
+    cluster.restore(&format!("exported --bump-revision={bump}")).unwrap();
     cluster.start(0, 1, "new");
-    assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
-    assert!(cluster.ctl(0, &format!("get a --rev={revision}")).unwrap_err().contains("compacted"));
+    assert!(assert_restored(&cluster, 0, revision, &keys) >= revision + bump);
     assert_revoking_deletes_its_key(&cluster, &lease);
 }
 
@@ -106,15 +114,15 @@ fn scheduled_backup_in_a_bucket_restores_a_wiped_cluster() {
     let restoring = paxos::service::restore_stored(&backup, &dir, &address, &progress);
     runtime.block_on(restoring).unwrap();
     cluster.start_all();
-    assert_eq!(contents(&cluster, 2), (revision, keys.clone()));
+    let revision = assert_restored(&cluster, 2, revision, &keys);
 
     (0..3).for_each(|at| cluster.members.wipe(at));
     let mut restore = command(CORE, cluster.dir());
-    restore.args(["restore", Minio::URL, "--data-dir=m0", "--bump-revision=1000"]);
+    restore.args(["restore", Minio::URL, "--data-dir=m0"]);
     restore.arg(format!("--initial-advertise-peer-urls={}", cluster.peer_url(0)));
     output(restore.envs(minio.variables())).unwrap();
     cluster.start(0, 1, "new");
-    assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
+    assert_restored(&cluster, 0, revision, &keys);
     assert_revoking_deletes_its_key(&cluster, &lease);
 }
 

@@ -210,7 +210,7 @@ fn control_plane_moves_from_etcd_and_survives_wiped_members_and_a_restore() {
     kubernetes.kubectl("delete configmap from-etcd").unwrap();
     drop((apiserver, controllers));
     (0..3).for_each(|at| cluster.members.wipe(at));
-    cluster.restore("backup --bump-revision=1000000").unwrap();
+    cluster.restore("backup").unwrap();
     cluster.start_all();
     let _apiserver = kubernetes.start_apiserver();
     assert_eq!(kubernetes.objects(), saved);

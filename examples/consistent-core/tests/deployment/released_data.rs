@@ -70,7 +70,12 @@ fn unpack(archive: &str) -> TempDir {
 
 /// Starts a member with these arguments, checks its keys, history and leases, and
 /// writes to it. Returns the ids of the members.
-async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u64> {
+async fn assert_serves_fixture(
+    dir: &Path,
+    arguments: &str,
+    port: u16,
+    is_restored: bool,
+) -> Vec<u64> {
     let address = format!("127.0.0.1:{port}");
     let member = Process::spawn(command(CORE, dir).args(arguments.split(' ')));
     member.wait_for_output("clients on");
@@ -78,11 +83,19 @@ async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u6
 
     let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));
     assert_eq!(entries(&client, 0).await.unwrap(), [in_log, in_snapshot.clone()].concat());
-    assert_eq!(revision(client.get("log/0").await.unwrap().header), LAST_REVISION);
-    assert_eq!(entries(&client, 15).await.unwrap(), in_snapshot);
-    let oldest = [0, 1].map(|n| (format!("snapshot/{n}"), format!("value-{n}"), n + 2, n + 2, 1));
-    assert_eq!(entries(&client, 3).await.unwrap(), oldest);
-    assert_eq!(entries(&client, 2).await.unwrap_err().code(), Code::OutOfRange);
+    let last = revision(client.get("log/0").await.unwrap().header);
+    let compacted = if is_restored {
+        assert!(last > 1 << 37, "{last}");
+        LAST_REVISION
+    } else {
+        assert_eq!(last, LAST_REVISION);
+        assert_eq!(entries(&client, 15).await.unwrap(), in_snapshot);
+        let oldest =
+            [0, 1].map(|n| (format!("snapshot/{n}"), format!("value-{n}"), n + 2, n + 2, 1));
+        assert_eq!(entries(&client, 3).await.unwrap(), oldest);
+        2
+    };
+    assert_eq!(entries(&client, compacted).await.unwrap_err().code(), Code::OutOfRange);
     let held = ["log/leased", "snapshot/leased"].map(|key| (86_400, vec![key.into()]));
     assert_eq!(leases(&client).await, held);
 
@@ -90,13 +103,13 @@ async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u6
     let listed: MemberListResponse =
         client.call("/etcdserverpb.Cluster/MemberList", request).await.unwrap();
 
-    assert_eq!(client.put("new", "write").await.unwrap(), LAST_REVISION + 1);
+    assert_eq!(client.put("new", "write").await.unwrap(), last + 1);
     assert_eq!(client.get("new").await.unwrap().kvs[0].value, "write");
     listed.members.iter().map(|member| member.id).collect()
 }
 
 /// Runs the member in `data_dir` with the fixture's flags, except for the ports.
-async fn assert_runs_fixture(dir: &Path, data_dir: &str) {
+async fn assert_runs_fixture(dir: &Path, data_dir: &str, is_restored: bool) {
     let port = free_ports(1);
     let clients = format!("http://127.0.0.1:{port}");
     let peers = format!("http://127.0.0.1:{}", port + 100);
@@ -106,7 +119,7 @@ async fn assert_runs_fixture(dir: &Path, data_dir: &str) {
          --listen-peer-urls={peers} --initial-advertise-peer-urls={peers} \
          --initial-cluster=only={peers}"
     );
-    assert_eq!(assert_serves_fixture(dir, &arguments, port).await.len(), 1);
+    assert_eq!(assert_serves_fixture(dir, &arguments, port, is_restored).await.len(), 1);
 }
 
 #[tokio::test]
@@ -121,18 +134,18 @@ async fn released_directory_of_serve_keeps_its_data() {
     fs::write(file, text).unwrap();
 
     // Member 3 was removed before the snapshot, member 2 after it.
-    assert_eq!(assert_serves_fixture(dir.path(), "serve core/1", port).await, [1]);
+    assert_eq!(assert_serves_fixture(dir.path(), "serve core/1", port, false).await, [1]);
 }
 
 #[tokio::test]
 async fn released_directory_of_run_keeps_its_data() {
     let dir = unpack("3a366149/consistent-core.tar.gz");
-    assert_runs_fixture(dir.path(), "core").await;
+    assert_runs_fixture(dir.path(), "core", false).await;
 }
 
 #[tokio::test]
 async fn released_backup_is_restored_with_its_data() {
     let dir = unpack("3a366149/consistent-core.tar.gz");
     output(command(CORE, dir.path()).args(["restore", "core.backup", "--data-dir=new"])).unwrap();
-    assert_runs_fixture(dir.path(), "new").await;
+    assert_runs_fixture(dir.path(), "new", true).await;
 }

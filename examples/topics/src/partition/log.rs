@@ -13,7 +13,7 @@ use super::expiry::Expiry;
 use super::files::{Directory, SegmentFile};
 use super::holdings::Holdings;
 use super::segment::{Segment, Summary};
-use crate::records::Header;
+use crate::records::{self, Header};
 
 /// With this many segments a partition makes no more small ones, which keeps its manifest small.
 const SMALL_SEGMENTS_MAX: usize = 4096;
@@ -168,6 +168,22 @@ impl Log {
             batches = rest;
         }
         Ok(())
+    }
+
+    /// Leaves a gap, so that the next record gets the offset `floor`. A marker ends the gap: a consumer
+    /// reaches the partition's end only by reading a batch, and release 0.1.8 needs a segment there.
+    pub(super) fn skip_to(&mut self, floor: i64, clock: u64) -> io::Result<()> {
+        if floor <= self.bounds.end_offset {
+            return Ok(());
+        }
+        if let Some(active) = self.active.take() {
+            Arc::make_mut(&mut self.sealed).push(active.seal()?);
+        }
+
+        let marker = records::marker();
+        let header = Header::parse(&marker).expect("a marker is a batch");
+        self.bounds.end_offset = floor - 1;
+        self.append(&[(header, marker)], Rolling { bytes: u64::MAX, ms: u64::MAX }, clock)
     }
 
     /// Starts the retention period again, or an old backup would be deleted as it is restored.

@@ -303,6 +303,13 @@ impl StateMachine for Partition {
         self.watch()
     }
 
+    fn raise_floor(&mut self, floor: u64) {
+        let View { log, clock, .. } = &mut self.view;
+        let directory = Arc::clone(&log.directory);
+        directory.path.or_stop(directory.change(|| log.skip_to(floor.cast_signed(), *clock)));
+        self.view_tx.send_replace(self.view.clone());
+    }
+
     fn applied(&self) -> Slot {
         self.applied
     }

@@ -209,6 +209,29 @@ pub fn validate(batch: Bytes) -> Result<Bytes, BatchError> {
     Ok(corrected.freeze())
 }
 
+/// Returns a control batch, which takes one offset and which consumers do not show to applications.
+/// It is the commit marker of a transaction without a producer or records.
+pub fn marker() -> Bytes {
+    // Length, attributes, two deltas, a key with version 0 and type 1, a value of zeros, no headers.
+    const RECORD: [u8; 17] = [32, 0, 0, 0, 8, 0, 0, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0];
+
+    let mut batch = BytesMut::new();
+    batch.put_i64(0);
+    batch.put_u32((HEADER_BYTES + RECORD.len() - LEADER_EPOCH_AT) as u32);
+    batch.put_i32(-1);
+    batch.put_u8(MAGIC);
+    batch.put_u32(0);
+    batch.put_u16(TRANSACTIONAL | CONTROL);
+    batch.put_i32(0);
+    // Both timestamps, and the producer's id, epoch and sequence number, are -1.
+    batch.put_bytes(0xff, 8 + 8 + 8 + 2 + 4);
+    batch.put_i32(1);
+    batch.put_slice(&RECORD);
+
+    set_checksum(&mut batch);
+    batch.freeze()
+}
+
 /// Recomputes the checksum of a whole batch after a change.
 pub fn set_checksum(batch: &mut [u8]) {
     let checksum = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);

@@ -473,9 +473,9 @@ async fn no_record_written_after_a_restore_is_skipped() {
     let router = Router { cluster: &cluster, bootstrap: 0 };
     let member = router.form_group().await;
 
-    // The backup is as if it had copied the partition 50 records before the coordinator.
-    let end_offset = produce(&cluster).await;
-    assert_eq!(router.commit(&member, end_offset + 50).await, ErrorCode::NONE);
+    // Only an offset above the floor has to be lowered.
+    let count = produce(&cluster).await;
+    assert_eq!(router.commit(&member, 1 << 62).await, ErrorCode::NONE);
     let old_epoch = leader_epoch(&cluster).await;
     let backups = tempfile::tempdir().unwrap();
     let url = backups.path().to_str().unwrap();
@@ -493,9 +493,11 @@ async fn no_record_written_after_a_restore_is_skipped() {
 
     let router = Router { cluster: &cluster, bootstrap: 0 };
     let (new_end_offset, first_answer) = tokio::join!(produce(&cluster), router.committed());
-    assert_eq!([first_answer, router.committed().await], [end_offset; 2]);
-    assert_eq!(router.commit(&member, end_offset + 60).await, ErrorCode::UNKNOWN_MEMBER_ID);
-    assert_eq!(end_of_epoch(&cluster, old_epoch).await, end_offset);
+    let floor = new_end_offset - count;
+    assert!(floor > 1 << 37, "{floor}");
+    assert_eq!([first_answer, router.committed().await], [floor; 2]);
+    assert_eq!(router.commit(&member, floor + 60).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(end_of_epoch(&cluster, old_epoch).await, floor);
 
     // A member of a group that the backup lacks commits with its generation, and then without.
     for caller in [&member, &JoinGroupResponse::default()] {

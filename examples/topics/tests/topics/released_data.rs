@@ -53,11 +53,13 @@ async fn produce(cluster: &Cluster, index: i32, records: Bytes) -> i64 {
     result.base_offset
 }
 
-async fn check_partition(cluster: &Cluster, index: i32, start: i64, end: i64) {
+/// Returns the gap between `end` and the offset of the next record.
+async fn check_partition(cluster: &Cluster, index: i32, start: i64, end: i64) -> i64 {
+    let high_watermark = fetch(cluster, index, start).await.high_watermark;
     let mut next = start;
     while next < end {
         let result = fetch(cluster, index, next).await;
-        assert_eq!([result.log_start_offset, result.high_watermark], [start, end]);
+        assert_eq!([result.log_start_offset, result.high_watermark], [start, high_watermark]);
 
         // The batch's producer is still known, so a repetition is not appended.
         let batch = result.records.slice(..records::verify(&result.records).unwrap().size);
@@ -71,16 +73,24 @@ async fn check_partition(cluster: &Cluster, index: i32, start: i64, end: i64) {
         }
     }
 
-    assert_eq!(produce(cluster, index, Batch::new().record(1, "new").build()).await, end);
+    assert_eq!(next, end);
+    if high_watermark > end {
+        assert_eq!(values(&fetch(cluster, index, end).await.records)[0].0, high_watermark - 1);
+    }
+    let new = Batch::new().record(1, "new").build();
+    assert_eq!(produce(cluster, index, new).await, high_watermark);
+    high_watermark - end
 }
 
 /// Starts the broker, and checks that it has the writes of exactly this many rounds.
-async fn start_and_check(mut cluster: Cluster, rounds: i64) {
+async fn start_and_check(mut cluster: Cluster, rounds: i64, is_restored: bool) {
     cluster.restart(0);
     cluster.ready().await;
 
-    check_partition(&cluster, 0, 0, rounds * ROUND_RECORDS).await;
-    check_partition(&cluster, 1, 10, rounds * ROUND_RECORDS).await;
+    for (index, start) in [(0, 0), (1, 10)] {
+        let gap = check_partition(&cluster, index, start, rounds * ROUND_RECORDS).await;
+        assert_eq!(gap > 0, is_restored);
+    }
 
     for round in 0..rounds {
         let group_id = format!("round-{round}");
@@ -109,7 +119,7 @@ async fn start_and_check(mut cluster: Cluster, rounds: i64) {
 
 #[tokio::test]
 async fn released_directory_keeps_its_records_producers_offsets_and_topics() {
-    start_and_check(Cluster::stopped(unpack(), 1, &FLAGS).await, 3).await;
+    start_and_check(Cluster::stopped(unpack(), 1, &FLAGS).await, 3, false).await;
 }
 
 #[tokio::test]
@@ -122,5 +132,5 @@ async fn released_backup_restores_its_records_producers_offsets_and_topics() {
     let address = cluster.peer_address(0);
     restore_stored(&backup, &cluster.brokers.dir(0), &address, &Progress::default()).await.unwrap();
 
-    start_and_check(cluster, 1).await;
+    start_and_check(cluster, 1, true).await;
 }

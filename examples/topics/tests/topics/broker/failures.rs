@@ -147,9 +147,10 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
     eventually("the successor", recover).await;
 
     // The controller collects garbage before it creates a group, and must keep the successor.
-    assert_eq!(append(&cluster, "a").await, 0);
+    let floor = append(&cluster, "a").await;
+    assert!(floor > 1 << 37, "the offsets of the lost records are not used again: {floor}");
     cluster.create_topic("b", 1, &[]).await;
-    assert_eq!(append(&cluster, "a").await, 1);
+    assert_eq!(append(&cluster, "a").await, floor + 1);
 
     shared_address_makes_a_broker_unready(cluster);
 }
@@ -204,7 +205,8 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     cluster.restart(0);
     cluster.ready().await;
     assert!(producer_id(&cluster, 0).await > lost_producer);
-    assert_eq!(append(&cluster, "a").await, 1);
+    let restored = append(&cluster, "a").await;
+    assert!(restored > 1, "that offset was given to a lost record");
 
     cluster.brokers[0].stop();
     let survivors = Survivors::inspect(&cluster.brokers.dir(0), &[], &progress).unwrap();
@@ -212,7 +214,7 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     survivors.recover(options, false, &progress).unwrap();
     cluster.restart(0);
     cluster.ready().await;
-    assert_eq!(append(&cluster, "a").await, 2);
+    assert!(append(&cluster, "a").await > restored + 1);
 
     // This is what a restore finds if a topic was deleted during the backup.
     cluster

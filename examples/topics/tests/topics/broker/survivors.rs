@@ -90,7 +90,7 @@ async fn damage_in_the_only_copy_of_one_topic_keeps_no_broker_unready() {
     (0..3).for_each(|broker| cluster.restart(broker));
     cluster.ready().await;
 
-    assert_eq!(append(&cluster, "other").await, 1);
+    assert!(append(&cluster, "other").await > 0);
     let Answer::Health(health) = cluster.admin(0, &Request::Health) else { panic!("no health") };
     assert!(health.problems.iter().any(|problem| problem.name == "state_repair"), "{health:?}");
 }

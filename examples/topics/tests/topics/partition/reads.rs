@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 
+use paxos::StateMachine as _;
 use topics::partition::Command;
 use topics::records::Compression;
 
@@ -111,4 +112,25 @@ async fn open_files_stay_within_the_cache() {
     let descriptors = fs::read_dir("/proc/self/fd").unwrap().flatten();
     let paths = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
     assert_eq!(paths.filter(|path| path.starts_with(&dir)).count(), 2);
+}
+
+#[tokio::test]
+async fn read_in_the_gap_below_a_floor_gets_the_marker_and_then_every_later_record() {
+    const FLOOR: i64 = 1 << 40;
+    let mut fixture = Fixture::new(1000);
+    fixture.append((0..3).map(numbered)).await;
+    fixture.partition.raise_floor(FLOOR.cast_unsigned());
+    assert_eq!(fixture.append([numbered(3)]).await, [Ok(FLOOR)]);
+    fixture.sync().await;
+
+    let mut copy = Fixture::new(1000);
+    copy.restore(9, &fixture.image().await.unwrap()).await.unwrap();
+    for replica in [fixture.restart(), copy, fixture] {
+        let offsets: Vec<_> = replica.read_all().unwrap().iter().map(|record| record.0).collect();
+        assert_eq!(offsets, [0, 1, 2, FLOOR - 1, FLOOR]);
+        for lost in [3, 50, FLOOR - 1] {
+            let (batches, next) = replica.log().read(lost, 1000, usize::MAX).unwrap();
+            assert_eq!((values(&batches).len(), next), (2, FLOOR + 1));
+        }
+    }
 }

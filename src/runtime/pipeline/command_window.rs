@@ -41,7 +41,7 @@ pub(super) struct Round {
     pub(super) work_before: Work,
 }
 
-/// Lasts from when a command misses its deadline while the window is full, until none waits.
+/// Lasts from when a command's deadline passes in the queue while the window is full, until none waits.
 #[derive(Debug)]
 struct Overload {
     began: Time,
@@ -70,6 +70,8 @@ pub(super) struct CommandWindow {
     period_began: Time,
     /// When a command last waited for the window, unless the queue has been empty since.
     pub(super) held_at: Option<Time>,
+    /// The longest timeout of the commands that have arrived since the queue was empty.
+    timeout: u64,
     overload: Option<Overload>,
 }
 
@@ -156,15 +158,24 @@ impl CommandWindow {
     #[inline]
     pub(super) fn on_queue_empty(&mut self, is_idle: bool, now: Time) {
         self.held_at = None;
+        self.timeout = 0;
         self.overload = None;
         if is_idle && nanos(now.since(self.work.ended)) >= nanos(PAUSE) + self.latency {
             self.earned = Default::default();
         }
     }
 
-    /// Records that a command has missed its deadline. Returns whether commands wait for the window.
-    pub(super) fn on_late(&mut self, now: Time) -> bool {
-        if self.held_at.is_some() {
+    #[inline]
+    pub(super) fn on_arrival(&mut self, deadline: Time, now: Time) {
+        self.timeout = self.timeout.max(deadline.nanos().saturating_sub(now.nanos()));
+    }
+
+    /// Records that a command's deadline has passed in the queue. Returns whether it is an overload.
+    pub(super) fn on_expired(&mut self, waited: Duration, now: Time) -> bool {
+        // A caller with a short timeout says nothing about the others' deadlines.
+        if self.held_at.is_some()
+            && nanos(waited) >= self.delay_max.saturating_mul(2).min(self.timeout / 2)
+        {
             self.overload.get_or_insert(Overload { began: now, delay: 0 });
         }
         self.overload.is_some()

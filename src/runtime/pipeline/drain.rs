@@ -342,7 +342,7 @@ impl Drain {
 
     /// Records the applied slot, and the apply task's work, which must include that slot.
     #[inline]
-    pub(crate) fn on_applied(&mut self, applied: Slot, work: OwnWork, now: Time) {
+    pub(crate) fn on_applied(&mut self, applied: Slot, work: OwnWork) {
         self.window.work = work;
         if core::mem::replace(&mut self.applied, applied) == applied {
             return;
@@ -356,9 +356,6 @@ impl Drain {
         self.round_bytes = batch.in_flight.bytes;
         self.window.end_round(&batch.round, batch.in_flight.commands);
         self.recount();
-        if batch.deadline < work.ended {
-            self.on_late(now);
-        }
     }
 
     /// Records the total of the bytes whose callers have had their outcome.
@@ -416,13 +413,17 @@ impl Drain {
         self.window.on_queue_empty(self.in_flight().commands == 0, now);
     }
 
-    /// Records that a command has missed its deadline, or would.
-    pub(crate) fn on_late(&mut self, now: Time) {
-        if self.window.on_late(now) {
-            let bytes_per_second =
-                per_second(self.round_bytes, Duration::from_nanos(self.window.delay));
-            self.refusal = Some((now, Overload { bytes_per_second, is_work: true }));
+    /// Records that a command's deadline has passed in the queue, after it has `waited` there.
+    pub(crate) fn on_expired(&mut self, waited: Duration, now: Time) {
+        if self.window.on_expired(waited, now) {
+            self.on_work_refused(now);
         }
+    }
+
+    fn on_work_refused(&mut self, now: Time) {
+        let delay = Duration::from_nanos(self.window.delay);
+        let bytes_per_second = per_second(self.round_bytes, delay);
+        self.refusal = Some((now, Overload { bytes_per_second, is_work: true }));
     }
 
     fn on_bytes_refused(&mut self, bytes_per_second: u64, now: Time) {
@@ -453,12 +454,17 @@ impl Drain {
         self.saturation.is_some()
     }
 
+    #[inline]
+    pub(crate) fn on_arrival(&mut self, deadline: Time, now: Time) {
+        self.window.on_arrival(deadline, now);
+    }
+
     /// Returns whether a request whose turn has come cannot finish by its `deadline`.
     #[inline]
     pub(crate) fn misses_deadline(&mut self, own: Amount, deadline: Time, now: Time) -> bool {
         let is_late = own.commands > 0 && self.window.is_too_late(deadline, now);
         if is_late {
-            self.on_late(now);
+            self.on_work_refused(now);
         }
         is_late || self.is_too_late(own.bytes, deadline, now)
     }

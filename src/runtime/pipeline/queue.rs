@@ -120,6 +120,7 @@ struct Pending {
     /// The number of its commands for the state machine.
     commands: u32,
     variant: Variant,
+    arrived: Time,
 }
 
 /// The sum of the pending requests.
@@ -352,7 +353,8 @@ impl Queue {
         let count = payload::count(&payload.bytes, payload.is_group);
         let commands = if tag.is_for_machine() { count as u32 } else { 0 };
         let variant = self.variants.of(payload.start_of_first());
-        let pending = Pending { tag, payload, waiting, commands, variant };
+        let pending = Pending { tag, payload, waiting, commands, variant, arrived: now };
+        self.drain.on_arrival(deadline, now);
         if pending.tag.retried().is_none()
             && self.drain.is_too_late(ahead + pending.amount().bytes, deadline, now)
         {
@@ -672,7 +674,7 @@ impl Queue {
                 }
 
                 if deadline <= now {
-                    self.drain.on_late(now);
+                    self.drain.on_expired(now.since(next.arrived), now);
                 }
                 if deadline <= now
                     || next.tag.retried().is_none()
@@ -745,10 +747,12 @@ impl Queue {
     /// Removes timed-out requests: unnumbered waiters, and requeued batches.
     pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting>, Vec<PendingBatch>) {
         // Timeouts differ by client, so arrival order is not deadline order.
-        let waiters = self.remove_if(|pending| pending.waiting.deadline <= now);
-        if !waiters.is_empty() {
-            self.drain.on_late(now);
+        let expired = self.pending.take_if(|pending| pending.waiting.deadline <= now);
+        for pending in &expired {
+            self.sum.remove(pending);
+            self.drain.on_expired(now.since(pending.arrived), now);
         }
+        let waiters = expired.into_iter().map(|pending| pending.waiting).collect();
 
         let mut batches = Vec::new();
         for proposal in core::mem::take(&mut self.returned) {

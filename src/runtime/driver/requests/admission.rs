@@ -75,7 +75,7 @@ impl Requests {
         // In this order, the work includes the slot.
         let applied = deps.env.shared.applied();
         let meter = &deps.env.shared.meters.apply_time;
-        self.queue.drain.on_applied(applied, meter.own(), now);
+        self.queue.drain.on_applied(applied, meter.own());
         self.queue.measure(now);
         let total = meter.all();
         self.backlogs.on_work(total, now);

@@ -107,6 +107,7 @@ impl Model {
         let deadline = self.now.after(TIMEOUT);
 
         let node = &mut self.nodes[index];
+        node.drain.on_arrival(deadline, self.now);
         if node.drain.is_too_late(queued.bytes, deadline, self.now) {
             node.counts.refused += 1;
         } else {
@@ -125,12 +126,12 @@ impl Model {
         self.answer();
 
         for node in &mut self.nodes {
-            node.drain.on_applied(Slot::new(self.applied as u64), node.work, now);
+            node.drain.on_applied(Slot::new(self.applied as u64), node.work);
             node.drain.on_answered(node.answered_bytes, now);
             node.drain.on_committed(Slot::new(self.committed as u64));
             while node.queue.front().is_some_and(|call| call.deadline <= now) {
                 node.queue.pop_front();
-                node.drain.on_late(now);
+                node.drain.on_expired(TIMEOUT, now);
                 node.counts.refused += 1;
             }
             if node.queue.is_empty() {
@@ -344,6 +345,17 @@ fn burst_that_fits_is_not_refused() {
 }
 
 #[test]
+fn caller_with_a_short_timeout_gets_no_other_command_refused() {
+    let mut model = Model::new(FAST);
+    (0..220).for_each(|_| model.offer(0, 20 * MILLI));
+    model.rest(1);
+
+    model.nodes[0].drain.on_expired(500 * MILLI, model.now);
+
+    assert_eq!(model.burst(0, Duration::ZERO).acknowledged, 220);
+}
+
+#[test]
 fn cheap_commands_behind_a_slow_one_are_not_refused() {
     for seconds in [1, 3, 7] {
         let mut model = Model::new(FAST);
@@ -449,7 +461,7 @@ fn has_room_after(amount: Amount, event: impl Fn(&mut Drain), now: Time) -> bool
     drain.on_forwarded(1, 7);
 
     event(&mut drain);
-    drain.on_applied(Slot::new(3), OwnWork::default(), deadline);
+    drain.on_applied(Slot::new(3), OwnWork::default());
     drain.on_answered(amount.bytes, deadline);
     drain.has_room(1, Variant::default(), now.after(TIMEOUT), now)
 }

@@ -56,11 +56,12 @@ pub(super) struct CommandWindow {
     /// The time that a commit takes.
     latency: u64,
     first: u32,
-    /// Whether a second batch must be on its way, lest the state machine idle during its commit.
-    is_distant: bool,
+    /// Whether two batches share the window, so that the state machine does not idle during a commit.
+    is_split: bool,
     pub(super) work: OwnWork,
-    /// The last round's commands, its delay, and its delay for each command.
+    /// The last round's commands, their time in `apply`, its delay, and its delay for each command.
     commands: u64,
+    own_time: u64,
     pub(super) delay: u64,
     pace: u64,
     /// The state machine's time for each batch of that round.
@@ -81,14 +82,13 @@ impl CommandWindow {
         self.delay_max = u64::try_from(delay_max.as_nanos()).unwrap_or(u64::MAX);
         self.latency = nanos(commit_latency);
         self.first = FIRST_MIN.max((self.latency / LATENCY_PER_FIRST) as u32);
-        self.is_distant = self.latency > self.delay_max / 64;
     }
 
     /// Returns whether to begin a batch beside so many others. It would only wait behind slow ones, and
     /// a state machine that pays for each batch is better served by a fuller one later.
     pub(super) fn has_room_for_batch(&self, batches: u64) -> bool {
-        let are_quick = |time: u64| time.saturating_mul(batches) < QUICK + 4 * self.latency;
-        batches <= u64::from(self.is_distant) || self.batch_time.is_some_and(are_quick)
+        let are_quick = |time: u64| time.saturating_mul(batches) < QUICK + self.latency;
+        batches <= u64::from(self.is_split) || self.batch_time.is_some_and(are_quick)
     }
 
     /// Returns whether another command of a variant fits beside those in flight.
@@ -101,7 +101,7 @@ impl CommandWindow {
     /// Returns whether the commands in flight, and those of the batch that is being made, end in time.
     #[inline]
     pub(super) fn has_time(&self, in_flight: u64, in_batch: u64, time_left: u64) -> bool {
-        let commands = in_flight.max(in_batch << u32::from(self.is_distant));
+        let commands = in_flight.max(in_batch << u32::from(self.is_split));
         // Delays vary, so a third of the time is kept in reserve.
         commands.saturating_mul(self.pace) <= self.delay_max.min(time_left / 3 * 2)
     }
@@ -112,10 +112,15 @@ impl CommandWindow {
         let delay = nanos(self.work.ended.since(round.began));
         let own = self.work.total.since(round.work_before);
         // If more commands took the same time, most of it was not their doing.
-        let is_flat = commands * 2 >= self.commands * 3 && delay.abs_diff(self.delay) <= delay / 8;
+        let is_flat =
+            commands * 2 >= self.commands * 3 && own.nanos.abs_diff(self.own_time) <= own.nanos / 8;
         self.commands = commands;
+        self.own_time = own.nanos;
         self.delay = delay;
-        self.batch_time = Some(own.nanos / own.batches.max(1));
+        let batch_time = own.nanos / own.batches.max(1);
+        self.batch_time = Some(batch_time);
+        // Splitting small batches would only slow their growth.
+        self.is_split = self.latency > self.delay_max / 64 && batch_time > self.delay_max / 4;
 
         // Fewer commands would shorten neither a commit, nor the wait behind other nodes' slow ones.
         let own_max = own.nanos.saturating_mul((self.delay_max / QUICK).max(1));

@@ -315,7 +315,8 @@ fn slow_burst_ends_with_its_deadline_whatever_came_before() {
         let counts = model.burst(1500, 20 * MILLI);
         let story = format!("seed {seed}: {speeds:?}, {counts:?}");
         assert!(model.now.since(began) < TIMEOUT + 1000 * MILLI, "{story}");
-        assert!(counts.acknowledged >= 225, "{story}");
+        // The state machine idles during the commits of the first rounds.
+        assert!(counts.acknowledged >= 225 - speeds.latency.as_millis() as u64 / 20, "{story}");
     }
 }
 
@@ -377,6 +378,29 @@ fn overhead_of_a_batch_is_not_taken_for_the_cost_of_commands() {
 
         let counts = model.load(rng, 10, 1000, |_| Duration::ZERO);
         assert!(counts.acknowledged >= 9000 && counts.refused == 0, "{millis} ms: {counts:?}");
+    }
+}
+
+/// The callers start within 100 ms, and the node expects commits to be slower than they are.
+#[test]
+fn burst_on_such_a_machine_succeeds_with_slow_commits() {
+    for (latency, expected) in
+        [(1, 1), (1, 200), (1, 400), (30, 30), (100, 100), (100, 200), (200, 200)]
+    {
+        let speeds = Speeds { per_batch: 350 * MILLI, latency: MILLI * latency, ..FAST };
+        let mut model = Model::new(speeds);
+        model.nodes[0].drain.set_timeout(TIMEOUT, MILLI * expected * 2);
+        for earlier in [0, 1] {
+            model.burst(earlier, Duration::ZERO);
+            model.rest(3);
+            for _ in 0..100 {
+                (0..30).for_each(|_| model.offer(0, Duration::ZERO));
+                model.tick();
+            }
+
+            let counts = model.burst(0, Duration::ZERO);
+            assert_eq!(counts.acknowledged, 3000, "{latency} of {expected} ms: {counts:?}");
+        }
     }
 }
 

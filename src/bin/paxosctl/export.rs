@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use paxos::core::port::StorageError;
-use paxos::operations::admin::{Answer, ExportReport, OfflineExport, Request};
+use paxos::operations::admin::{Answer, ClusterReport, ExportReport, OfflineExport, Request};
 use paxos::operations::backup::{self, BackupError};
 use paxos::storage::report::directory;
+use paxos::types::cluster::Slot;
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};
@@ -21,6 +22,9 @@ use crate::snapshot;
 const TEMPORARY_PREFIX: &str = ".paxosctl-export-";
 /// The time without a write after which such a file is a leftover of an interrupted export.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// How long to wait for a node that is behind, and the pause between the questions.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(target: &OneNode, file: &str, as_is: bool) -> Result<(), Failure> {
     if nodes::as_address(Path::new(&target.node)).is_some() {
@@ -94,19 +98,64 @@ fn export_running(
         return Err(failed(BackupError::Exists { path: path.to_owned() }));
     }
 
-    let request = if as_is { Request::ExportAsIs } else { Request::ExportStream };
-    let request = in_group(target.group, request);
-    let (snapshot, input) = match ask::open_stream(socket, &request, target.timeout)? {
+    let open = |request: Request| {
+        ask::open_stream(socket, &in_group(target.group, request), target.timeout)
+    };
+    let mut opened = open(if as_is { Request::ExportAsIs } else { Request::ExportCurrent })?;
+    if opened.is_none() {
+        // A node of release 0.1.8 knows neither request, and sends its state as it is.
+        if !as_is {
+            wait_until_current(target, socket)?;
+        }
+        opened = open(Request::ExportStream)?;
+    }
+
+    let (snapshot, input) = match opened {
         Some((Answer::Exporting(snapshot), input)) => (snapshot, input),
         Some(_) => return Err(ask::unexpected(socket).into()),
-        // A node of release 0.1.8 exports its state as it is without being asked.
-        None if as_is => return export_running(target, socket, &file, false),
         None => return export_by_node(target, socket, &file),
     };
 
     let info = backup::receive(socket, input, path).map_err(failed)?;
     give_to_owner_of(socket, path);
     Ok(ExportReport::of(&file, &info, snapshot.took))
+}
+
+/// Waits until a node that makes no check of its own has the commits that the members report.
+fn wait_until_current(target: &OneNode, socket: &Path) -> Result<(), Failure> {
+    let unconfirmed = || {
+        let reason = "this replica may lack acknowledged writes, and its release cannot tell. Use \
+                      `paxosctl backup`, or take this state as it is, with `paxosctl export --as-is`";
+        Failure::Failed(reason.to_owned())
+    };
+    let Ok(Answer::Cluster(survey)) = ask::one(socket, Request::Survey, target.timeout) else {
+        return Err(unconfirmed());
+    };
+    // A survey has the positions of group 0 only.
+    let is_main = target.group.is_none_or(|group| group.number() == 0);
+    let needed = committed_by_quorum(&survey).filter(|_| is_main).ok_or_else(unconfirmed)?;
+
+    let began = Instant::now();
+    while began.elapsed() < CATCH_UP_TIMEOUT {
+        match ask::one(socket, Request::Status, target.timeout)? {
+            Answer::Status(status) if status.committed >= needed => return Ok(()),
+            _ => std::thread::sleep(CATCH_UP_PAUSE),
+        }
+    }
+    Err(unconfirmed())
+}
+
+/// Returns the highest committed slot, if the leader and a majority that follows it have answered.
+fn committed_by_quorum(survey: &ClusterReport) -> Option<Slot> {
+    let reports = survey.members.iter().filter_map(|member| member.report.as_ref());
+    let statuses: Vec<_> = reports.map(|report| &report.status).collect();
+    let leader = statuses.iter().find(|status| status.leader == Some(status.replica))?;
+
+    let followers = statuses
+        .iter()
+        .filter(|status| status.leader == leader.leader && leader.voters.contains(&status.replica));
+    let has_majority = followers.count() * 2 > leader.voters.len();
+    statuses.iter().map(|status| status.committed).max().filter(|_| has_majority)
 }
 
 /// Has a node of release 0.1.3 or earlier write the file.

@@ -209,7 +209,10 @@ impl Handler {
                 copies::allow(self.identity.replica, started.map(|(_, shared)| shared).collect())
             }
             (
-                Request::Export { .. } | Request::ExportStream | Request::ExportAsIs,
+                Request::Export { .. }
+                | Request::ExportStream
+                | Request::ExportAsIs
+                | Request::ExportCurrent,
                 Some(groups),
             ) if !groups.has_only_main_group() => error_answer(
                 false,
@@ -277,9 +280,10 @@ impl Handler {
                 copies::allow(self.identity.replica, vec![Arc::clone(&self.shared)])
             }
             Request::Export { file } => self.export(&file).await,
-            Request::ExportStream | Request::ExportAsIs | Request::TryMigrations => {
-                error_answer(false, &"this request needs a connection")
-            }
+            Request::ExportStream
+            | Request::ExportAsIs
+            | Request::ExportCurrent
+            | Request::TryMigrations => error_answer(false, &"this request needs a connection"),
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
             Request::Groups
@@ -402,8 +406,7 @@ impl Handler {
         }
     }
 
-    /// Returns the answer to [`Request::ExportStream`] or [`Request::ExportAsIs`], and the bytes
-    /// that follow it.
+    /// Returns the answer to a request like [`Request::ExportStream`], and the bytes that follow it.
     pub(crate) async fn export_stream(&self, request: &Request) -> (Answer, Option<ExportStream>) {
         let started = self.now();
         let barrier = (*request != Request::ExportAsIs).then_some(&self.barrier);

@@ -120,12 +120,15 @@ pub enum Request {
     TryMigrations,
     /// Like [`Request::ExportStream`], for the replica's state as it is. It needs no quorum.
     ExportAsIs,
+    /// Like [`Request::ExportStream`]. A node of release 0.1.8, which would send its state as it is,
+    /// refuses this.
+    ExportCurrent,
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 26] = [
+const VERBS: [(&str, ParseArguments); 27] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -150,6 +153,7 @@ const VERBS: [(&str, ParseArguments); 26] = [
     }),
     ("export-stream", |rest| no_arguments(rest, Request::ExportStream)),
     ("export-as-is", |rest| no_arguments(rest, Request::ExportAsIs)),
+    ("export-current", |rest| no_arguments(rest, Request::ExportCurrent)),
     ("backup", |rest| {
         let BackupArguments { url } = arguments(rest)?;
         Ok(Request::Backup { url })
@@ -300,6 +304,7 @@ impl Request {
             | Self::TryMigrations
             | Self::ExportStream
             | Self::ExportAsIs
+            | Self::ExportCurrent
             | Self::Groups
             | Self::Drain
             | Self::Undrain
@@ -325,6 +330,7 @@ impl Request {
             Self::Export { .. } => "export",
             Self::ExportStream => "export-stream",
             Self::ExportAsIs => "export-as-is",
+            Self::ExportCurrent => "export-current",
             Self::Backup { .. } => "backup",
             Self::RecoverGroups(_) => "recover-groups",
             Self::Supersede { .. } => "supersede",
@@ -585,6 +591,7 @@ mod tests {
             Request::AllowCopy,
             Request::ExportStream,
             Request::ExportAsIs,
+            Request::ExportCurrent,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },
             Request::Export { file: "/a \"b\"\n/c".to_owned() },

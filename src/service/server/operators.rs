@@ -46,6 +46,7 @@ fn access(request: &Request) -> Access {
         | Request::Export { .. }
         | Request::ExportStream
         | Request::ExportAsIs
+        | Request::ExportCurrent
         | Request::Trim { .. }
         | Request::ClearAlarm
         | Request::KeepState

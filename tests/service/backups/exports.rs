@@ -44,12 +44,16 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
     let report = ExportReport::of("real", backup.info(), Duration::ZERO);
     let head = Answer::Exporting(report.snapshot.clone().unwrap()).to_line();
     let elsewhere = serde_json::json!({"v": 1, "backed_up": {"url": format!("file://{}", path("lost").display())}});
+    let unknown_verb = br#"{"v":1,"error":{"code":"unknown_verb","reason":"release 0.1.3"}}"#;
     serve(
         &path("mock.sock"),
         vec![
             [head.as_bytes(), &bytes].concat(),
             [head.as_bytes(), &bytes[..bytes.len() - 1]].concat(),
-            br#"{"v":1,"error":{"code":"unknown_verb","reason":"release 0.1.3"}}"#.to_vec(),
+            unknown_verb.to_vec(),
+            unknown_verb.to_vec(),
+            unknown_verb.to_vec(),
+            unknown_verb.to_vec(),
             Answer::Exported(report).to_line().into_bytes(),
             elsewhere.to_string().into_bytes(),
         ],
@@ -58,7 +62,8 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
     operator.prints("export mock.sock copy", "backup of cluster").await;
     assert_eq!(fs::read(path("copy")).unwrap(), bytes);
     operator.refuses("export mock.sock lost", "truncated").await;
-    operator.refuses("export mock.sock lost", "does not exist here").await;
+    operator.refuses("export mock.sock lost", "its release cannot tell").await;
+    operator.refuses("export --as-is mock.sock lost", "does not exist here").await;
     operator.refuses("backup mock.sock lost", "does not exist here").await;
 }
 

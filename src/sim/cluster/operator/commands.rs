@@ -124,7 +124,7 @@ impl Site {
         file: &str,
         as_is: bool,
     ) -> Result<BackupInfo, String> {
-        let request = if as_is { Request::ExportAsIs } else { Request::ExportStream };
+        let request = if as_is { Request::ExportAsIs } else { Request::ExportCurrent };
         let result = exchange(node, &request).await.and_then(|(_, bytes)| {
             let source = Path::new(DIR);
             let received = node.with_host(|_| backup::receive(source, &bytes[..], Path::new(file)));

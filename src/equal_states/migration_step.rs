@@ -30,7 +30,6 @@ impl Build {
     /// That of a release without migrations, or of 0.1.5 and earlier.
     pub(crate) const NONE: Self = Self(0);
 
-    #[cfg(feature = "tables")]
     pub(crate) fn of(program: u64) -> Self {
         use std::env::consts::{ARCH, OS};
 

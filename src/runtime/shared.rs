@@ -22,6 +22,7 @@ use crate::base::home::HomeRuntime;
 use crate::base::problem::{Problem, Problems};
 use crate::equal_states::agreed::Agreed;
 use crate::equal_states::audit::{SharedAudit, Standing};
+use crate::equal_states::migration_step::Build;
 use crate::equal_states::skips::SharedSkips;
 use crate::runtime::compat::Checker;
 use crate::runtime::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
@@ -182,6 +183,10 @@ pub(crate) struct Shared {
     pub(crate) is_repairing: AtomicBool,
     /// The apply task waits for a snapshot above this slot, unless it has reached it. Rule N18.
     catch_up_above: AtomicU64,
+    /// Each open command stream holds a clone.
+    pub(crate) stream_token: Arc<()>,
+    /// The executable of a state machine in memory that is not audited.
+    pub(crate) build: OnceLock<Build>,
     faults: StateFaults,
     /// Whether parts of the state machine's files await their repair.
     pub(crate) has_damaged_parts: AtomicBool,
@@ -272,6 +277,8 @@ impl Shared {
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             catch_up_above: AtomicU64::new(0),
+            stream_token: Arc::default(),
+            build: OnceLock::new(),
             faults: StateFaults::default(),
             has_damaged_parts: AtomicBool::new(false),
             #[cfg(feature = "service")]
@@ -404,6 +411,10 @@ impl Shared {
     #[inline]
     pub(crate) fn catch_up_above(&self) -> Slot {
         Slot::new(self.catch_up_above.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn has_command_streams(&self) -> bool {
+        Arc::strong_count(&self.stream_token) > 1
     }
 
     pub(crate) fn set_catch_up_above(&self, slot: Slot) {

@@ -76,6 +76,8 @@ pub struct CommandStream<C> {
     /// That slot, if its outcomes may be those of this replica alone. Rule H22.
     unconfirmed: Option<Slot>,
     ended: Option<StreamEnd>,
+    /// Keeps the replica from skipping a backlog, which would end the stream. Rule N18.
+    _token: Arc<()>,
 }
 
 impl<C> fmt::Debug for CommandStream<C> {
@@ -103,7 +105,14 @@ impl<M: StateMachine> Node<M> {
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
         let shared = self.shared();
         let slots = self.applied_from(slot);
-        CommandStream { shared, slots, ready: VecDeque::new(), unconfirmed: None, ended: None }
+        CommandStream {
+            _token: Arc::clone(&shared.stream_token),
+            shared,
+            slots,
+            ready: VecDeque::new(),
+            unconfirmed: None,
+            ended: None,
+        }
     }
 }
 

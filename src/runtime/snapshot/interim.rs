@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - Interim snapshots take at most one part in [`REPLAYS_PER_SNAPSHOT`] of the time that commands take,
-//!   if each takes as long as the one before it.
+//!   if each takes as long as the one before it, and no peer asks for one.
 
 use core::time::Duration;
 
@@ -43,6 +43,8 @@ pub(crate) struct Interim {
     /// The time of the last snapshot.
     took: Duration,
     attempt: Option<Attempt>,
+    /// Whether a peer waits for a newer snapshot than the last. Rule N18.
+    pub(crate) is_wanted: bool,
 }
 
 impl Interim {
@@ -58,14 +60,14 @@ impl Interim {
     /// Returns whether a snapshot is due. `image_bytes` is the size of the last, if it was written whole.
     pub(crate) fn is_due(&self, work: Duration, image_bytes: u64, options: &NodeOptions) -> bool {
         let replay = work.saturating_sub(self.work_included);
-        if replay < REPLAY_MIN || !has_default_triggers(options) {
-            return false;
+        if replay < REPLAY_MIN || self.is_wanted {
+            return self.is_wanted && has_default_triggers(options);
         }
 
         // Nothing has been measured after a start.
         let rate = options.snapshot_write_bytes_per_second.max(1);
         let written = Duration::from_millis(image_bytes.saturating_mul(1000) / rate);
-        replay / REPLAYS_PER_SNAPSHOT >= self.took.max(written)
+        has_default_triggers(options) && replay / REPLAYS_PER_SNAPSHOT >= self.took.max(written)
     }
 
     pub(crate) fn begin(&mut self, is_interim: bool, work: Duration, now: Time) {
@@ -106,6 +108,7 @@ impl Interim {
     /// Ends the snapshot in progress. `made` is its slot, unless it has failed.
     pub(crate) fn finish(&mut self, made: Option<Slot>, now: Time) {
         let attempt = self.attempt.take();
+        self.is_wanted = false;
         let Some(slot) = made else { return };
         self.superseded.take_if(|superseded| *superseded <= slot);
 

@@ -480,6 +480,8 @@ impl Receiver {
             State::Holding { .. } | State::Pulling(_) => self.acts.push(Act::Abandon),
             State::Idle | State::Asking { .. } => {}
         }
+        // The next download may have to come from another peer.
+        self.preparer = None;
         self.state = State::Idle;
         true
     }

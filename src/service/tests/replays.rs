@@ -267,7 +267,7 @@ async fn sold_twice(has_snapshot: [bool; 3]) -> TestCluster {
 }
 
 async fn wait_for_the_other_voter(nodes: &[AppNode<New>]) {
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    sleep(Duration::from_secs(30)).await;
     for node in nodes {
         assert!(node.health().to_string().contains("were recomputed here"), "{}", node.health());
         assert_eq!(node.read(|_| ()).await, Err(ClientError::Rejected(Rejection::Diverged)));
@@ -320,7 +320,7 @@ fn setting_that_stays_on_lets_no_later_restart_outvote_the_cluster() {
     simulate(async {
         let cluster = sold_twice([true, true, false]).await;
         let mut nodes = cluster.start(Old::default).await.unwrap();
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        sleep(Duration::from_secs(5)).await;
 
         nodes[2] = cluster.open(2, Old { total: 7, ..Old::default() }).await.unwrap();
         until("the repair", || alarm(&shared(&nodes[2])).is_some()).await;

@@ -287,7 +287,7 @@ async fn catches_up_under_load<T>(
 }
 
 /// **N18** A follower that has applied commands for one request timeout without a pause, and at that pace would need another
-/// timeout and the time of a copy, asks a peer for a snapshot that includes half of its backlog. It applies nothing until it
+/// timeout and the time of a copy, asks a peer for a snapshot that includes most of its backlog. It applies nothing until it
 /// has the snapshot, or the peer refuses or falls silent.
 #[test]
 fn restarted_app_catches_up_under_load() {
@@ -343,6 +343,23 @@ fn short_backlog_is_applied_and_reaches_command_streams() {
         let node = cluster.restart(2, Chores::default()).await.unwrap();
         let mut commands = node.commands_from(Slot::FIRST).await.unwrap();
         for _ in 0..40 {
+            commands.next().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn long_backlog_is_applied_for_an_open_command_stream() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let nodes = start_chores(&cluster).await;
+        cluster.stop(2).await;
+        work_at(&nodes[0]).await;
+
+        let node = cluster.open(2, Chores::default()).await.unwrap();
+        testkit::eventually("the replica", async || node.node().map(|_| ())).await;
+        let mut commands = node.node().unwrap().commands_from(Slot::FIRST);
+        for _ in 0..CHORES {
             commands.next().await.unwrap();
         }
     });

@@ -70,7 +70,7 @@ pub(crate) const SKIPS: u64 = 1 << 29;
 pub(crate) const CONFIRMATIONS: u64 = 1 << 25;
 /// The node sends the digest of its tables after each slot while builds differ.
 pub(crate) const AGREEMENT: u64 = 1 << 24;
-/// The bits from this one on hold the [`Build`] of a node that lists migrations.
+/// The bits from this one on hold the [`Build`] of a node that lists migrations, or is not audited.
 const BUILD_SHIFT: u32 = 32;
 /// The backoff between announcements grows to this many election timeouts.
 const BACKOFF_MAX: u32 = 64;
@@ -216,7 +216,8 @@ impl Links {
                 Some(Subject::Tables) => TABLE_AUDITS | PASTS | SKIPS | CONFIRMATIONS | AGREEMENT,
                 None => 0,
             };
-        let build = env.shared.migrations().map_or(Build::NONE, |migrations| migrations.build());
+        let build = env.shared.migrations().map(|migrations| migrations.build());
+        let build = build.or(env.shared.build.get().copied()).unwrap_or(Build::NONE);
         let features = features | u64::from(build.0) << BUILD_SHIFT;
         let frame = HostFrame::Announce { origin: env.incarnation, features, known, asks };
         // A lost request is retried.

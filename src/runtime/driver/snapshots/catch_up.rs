@@ -5,13 +5,14 @@
 //! # Invariants
 //!
 //! - No state that is in doubt, or that was recomputed and is not confirmed, is replaced for its backlog.
+//! - No backlog is skipped while a command stream is open.
 
 use core::time::Duration;
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use super::{Deps, Snapshots};
-use crate::equal_states::audit::Standing;
+use crate::equal_states::audit::{Standing, Subject};
 use crate::runtime::driver::Env;
 use crate::runtime::mailbox::CatchUpEvent;
 use crate::runtime::snapshot::frame::Name;
@@ -23,10 +24,13 @@ pub(super) struct CatchUp {
     /// The attempts since the last copy.
     attempts: usize,
     copy_took: Duration,
+    /// Whether the replica has kept up with the log at any time since its start.
+    was_current: bool,
 }
 
 impl CatchUp {
     pub(super) fn on_copied(&mut self, took: Duration) {
+        self.lag = Lag::default();
         self.attempts = 0;
         self.copy_took = took;
     }
@@ -40,14 +44,15 @@ impl Snapshots {
         let committed = deps.replica.committed();
         let work = shared.meters.apply_time.total();
         let timeout = options.request_timeout;
+        self.catch_up.was_current |= deps.progress.is_current();
 
         if let Some(backlog) = self.catch_up.lag.observe(applied, committed, work, timeout)
             && backlog >= timeout.saturating_add(self.copy_time(deps.env))
             && self.may_catch_up(deps)
         {
             // A peer that is about as far behind has nothing worth a copy.
-            let halfway = applied.number() + committed.distance_from(applied) / 2;
-            shared.set_catch_up_above(Slot::new(halfway));
+            let most = applied.number() + committed.distance_from(applied) * 3 / 4;
+            shared.set_catch_up_above(Slot::new(most));
         }
     }
 
@@ -70,13 +75,33 @@ impl Snapshots {
         let is_free = !self.repair.is_busy()
             && self.receiver.status().is_none()
             && !self.is_replacing_state(deps.env);
-        !deps.env.leads && !needs_verdict && takes_snapshots && is_free
+        let is_allowed = !deps.env.leads && !needs_verdict && !shared.has_command_streams();
+        is_allowed && takes_snapshots && is_free
+    }
+
+    /// Returns whether the peer's snapshot cannot stop a replica that would have run without it. A
+    /// release may refuse that of a later one, and only an app survives a failed restore.
+    fn may_take_from(&self, deps: &Deps<'_>, peer: ReplicaId) -> bool {
+        let shared = &deps.env.shared;
+        let releases = deps.links.releases();
+        let is_new_member = shared.committed_at_start == Slot::ZERO && !self.catch_up.was_current;
+        let is_alike = match deps.env.audit_subject() {
+            Some(Subject::App) => true,
+            Some(Subject::Tables) => {
+                let next = deps.replica.committed().next();
+                let differ = shared.skips.get().and_then(|own| own.rules().builds_differ_at(next));
+                differ == Some(false) && releases.levels(&[peer]) == [(peer, Some(shared.known))]
+            }
+            None => shared.build.get().is_some_and(|own| releases.build(peer) == Some(*own)),
+        };
+        is_new_member || is_alike
     }
 
     /// Returns the leader, which is seldom behind, and after that the other peers in turn.
     fn next_source(&mut self, deps: &Deps<'_>) -> Option<ReplicaId> {
         let leader = deps.env.leader.map(paxos_core::ballot::Ballot::leader);
         let mut peers: Vec<_> = deps.replica.peer_prefixes().map(|(peer, _)| peer).collect();
+        peers.retain(|peer| self.may_take_from(deps, *peer));
         peers.sort_by_key(|peer| Some(*peer) != leader);
 
         let index = self.catch_up.attempts.checked_rem(peers.len())?;

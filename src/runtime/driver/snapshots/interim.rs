@@ -2,12 +2,14 @@
 
 use core::time::Duration;
 
-use paxos_core::ids::{Slot, Time};
+use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use super::{Deps, Snapshots};
 use crate::equal_states::audit::Subject;
 use crate::runtime::driver::Env;
+use crate::runtime::driver::links::upgrade::PREPARING;
 use crate::runtime::history::HistoryCheck;
+use crate::runtime::snapshot::frame::SnapshotFrame;
 use crate::runtime::snapshot::status::SnapshotInfo;
 use crate::types::error::MakeSnapshotError;
 
@@ -37,6 +39,28 @@ impl Snapshots {
             && self.senders.lowest().is_none()
             && self.receiver.status().is_none()
             && !env.shared.is_diverged()
+    }
+
+    /// Makes a snapshot for a peer to which the last one is of little use, if commands are slow here too.
+    /// Returns the answer that tells it to wait. Rule N18.
+    pub(super) fn prepare_interim(
+        &mut self,
+        deps: &Deps<'_>,
+        peer: ReplicaId,
+        above: Slot,
+        now: Time,
+    ) -> Option<SnapshotFrame> {
+        let bytes = self.newest().filter(|meta| meta.slot <= above)?.bytes;
+        let applied = deps.log.reported();
+        let may_wait = deps.links.releases().knows(peer, PREPARING);
+        if applied <= above || self.interim.slots.is_none() || !may_wait {
+            return None;
+        }
+
+        self.interim.is_wanted = true;
+        let is_coming = self.maker.since.is_some() || self.is_interim_due(deps.env, applied, now);
+        self.interim.is_wanted = is_coming;
+        is_coming.then_some(SnapshotFrame::Preparing { bytes })
     }
 
     pub(super) fn begin_timing_snapshot(&mut self, env: &Env, is_interim: bool, now: Time) {

@@ -123,7 +123,10 @@ impl Snapshots {
                 None
             }
             SnapshotFrame::Preparing { bytes } => {
-                self.repair.on_preparing(from, now);
+                // A stuck peer would say so for ever, while this replica could apply its backlog.
+                if self.on_disk.is_some() || !self.repair.is_optional() {
+                    self.repair.on_preparing(from, now);
+                }
                 self.on_preparing(from, bytes, now);
                 None
             }

@@ -25,6 +25,7 @@ use super::audit::flatten;
 use crate::base::blocking::spawn_blocking;
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{AuditDir, AuditOptions, Durability};
+use crate::equal_states::migration_step::Build;
 use crate::runtime::worker::recorder::{CPU_SHARE, LOW_DISK_BYTES_MAX, MACHINE_FILE, RecordFiles};
 use crate::types::error::StopReason;
 use crate::types::machine::{SnapshotError, SnapshotStream};
@@ -140,8 +141,15 @@ impl Untyped {
             next: Mutex::new(Next::At(self.inbox.clock.now())),
         });
         let loading = Arc::clone(&file);
-        let loaded =
-            spawn_blocking(move || loading.load()).await.map_err(io::Error::from).flatten();
+        let shared = Arc::clone(&self.inbox.shared);
+        let load = move || {
+            // Peers compare it before they take a snapshot for their backlog. Rule N18.
+            if let Some(program) = (loading.program)() {
+                shared.build.get_or_init(|| Build::of(program));
+            }
+            loading.load()
+        };
+        let loaded = spawn_blocking(load).await.map_err(io::Error::from).flatten();
         let stored = loaded.inspect_err(|error| self.report_unchecked(error)).ok().flatten();
         let stored = stored.filter(|(slot, ..)| *slot > self.applied);
 

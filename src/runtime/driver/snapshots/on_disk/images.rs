@@ -88,7 +88,8 @@ impl Snapshots {
         }
 
         let Some(on_disk) = &mut self.on_disk else {
-            return self.senders.ask(from, above, wanted, &self.known, now);
+            let answer = self.senders.ask(from, above, wanted, &self.known, now);
+            return self.prepare_interim(deps, from, above, now).unwrap_or(answer);
         };
 
         // An image is of no use without the log after it.

@@ -14,7 +14,7 @@ use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use crate::runtime::driver::Driver;
+use crate::runtime::driver::{Driver, Snapshots};
 use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::snapshot::retry::Retry;
 use crate::runtime::snapshot::status::SnapshotInfo;
@@ -49,8 +49,13 @@ impl Driver {
                     return self.install_floor(&meta, now);
                 }
 
-                // The snapshots' own part reports a failure.
-                if request.take_if(|reply| reply.try_recv() != Err(TryRecvError::Empty)).is_some() {
+                if let Some(reply) = request.as_mut().map(oneshot::Receiver::try_recv)
+                    && reply != Err(TryRecvError::Empty)
+                {
+                    if let Ok(Err(error)) = &reply {
+                        Snapshots::report_floor_unsaved(&self.env, error);
+                    }
+                    *request = None;
                     retry.failed(now);
                 }
                 if request.is_none() && retry.is_due(now) {

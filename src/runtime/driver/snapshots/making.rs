@@ -173,6 +173,15 @@ impl Snapshots {
         env.mark_status_changed();
     }
 
+    /// Replaces the warning about a failed snapshot, for a replica that cannot lead without one (B13).
+    pub(crate) fn report_floor_unsaved(env: &Env, error: &MakeSnapshotError) {
+        env.shared.problems.report(Problem::unready(
+            SNAPSHOT_FAILED,
+            format!("the restored or recovered group elects no leader before its first snapshot: {error}"),
+            "free disk space, or start a release that can write the state; the node keeps trying",
+        ));
+    }
+
     #[cfg(feature = "service")]
     pub(crate) fn on_snapshot_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
         if self.known.contains(meta) {

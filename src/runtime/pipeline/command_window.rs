@@ -151,10 +151,12 @@ impl CommandWindow {
             self.earned = [self.earned[1], Counts::default()];
         }
 
-        let in_time = u32::try_from(self.delay_max / self.pace.max(1)).unwrap_or(u32::MAX);
+        let time = self.pace.saturating_mul(self.commands).max(1);
         for index in variants::used(&round.in_flight) {
-            let window =
-                round.in_flight[index].saturating_mul(growth).min(in_time.saturating_add(1));
+            let commands = u64::from(round.in_flight[index]);
+            let in_time = commands.saturating_mul(self.delay_max) / time;
+            let window = (commands * u64::from(growth)).min(in_time.saturating_add(1));
+            let window = u32::try_from(window).unwrap_or(u32::MAX);
             self.earned[1][index] = window.max(self.earned[1][index]);
         }
     }

@@ -116,7 +116,9 @@ async fn collect(mut pieces: SnapshotStream, bytes_max: usize) -> io::Result<Byt
 /// Counts each byte value, so that the order of a hash map makes no difference.
 fn histogram(image: &[u8]) -> Vec<usize> {
     let mut counts = vec![0; 256];
-    image.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    for byte in image {
+        counts[usize::from(*byte)] += 1;
+    }
     counts
 }
 

@@ -225,7 +225,9 @@ fn recovery_merges_survivors_on_either_kind_of_storage() {
             let inspecting = paxos::service::Survivors::inspect_with(&own, &others, &progress);
             inspecting.await.unwrap().recover(own.wal.clone(), false, &progress).unwrap();
 
+            // A first host with snapshots trims its log at the floor, so its joiners need them too.
             fs::remove_dir_all(site.dir(1)).unwrap();
+            let settings = |node| if node == 0 { settings(node) } else { site.settings(node) };
             let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
             assert_eq!(say(&nodes[2], "first").await, 3);
         });

@@ -22,12 +22,14 @@ mod versions;
 mod waiting;
 mod with_token;
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::port::ClientLink;
+use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::gateway::MainGroup;
@@ -53,14 +55,24 @@ pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::ho
                                         1 up";
 /// The number of groups for which a host remembers where to send requests.
 const HINTS_MAX: usize = 1 << 16;
+/// How long no hint leads back to a host at which an attempt has timed out. A leader whose state
+/// machine is blocked keeps leading for about this long.
+const AVOIDED_FOR: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+struct Hint {
+    /// The host to try first, which is usually the leader.
+    host: ReplicaId,
+    /// The last host at which an attempt timed out, and when.
+    timed_out: Option<(ReplicaId, Instant)>,
+}
 
 /// A host's state for routing.
 pub(crate) struct Routing {
     state: Arc<State>,
     leader_tasks: Arc<LeaderTasks>,
     sessions: Sessions,
-    /// The host to try first for each group, which is usually its leader.
-    hints: Mutex<BTreeMap<GroupId, ReplicaId>>,
+    hints: Mutex<BTreeMap<GroupId, Hint>>,
     /// The hosts whose release reads no patience, and when that was last found.
     older_hosts: Mutex<BTreeMap<ReplicaId, Instant>>,
     /// Set once remote clients may use the main group.
@@ -94,7 +106,7 @@ impl Routing {
         }
     }
 
-    fn hints(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaId>> {
+    fn hints(&self) -> MutexGuard<'_, BTreeMap<GroupId, Hint>> {
         self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,15 +115,21 @@ impl Routing {
     }
 
     fn hint(&self, group: GroupId) -> Option<ReplicaId> {
-        self.hints().get(&group).copied()
+        self.hints().get(&group).map(|hint| hint.host)
     }
 
-    fn set_hint(&self, group: GroupId, host: ReplicaId) {
+    fn set_hint(&self, group: GroupId, host: ReplicaId, timed_out: Option<ReplicaId>) {
         let mut hints = self.hints();
         if hints.len() > HINTS_MAX {
             hints.clear();
         }
-        hints.insert(group, host);
+
+        let hint = hints.entry(group).or_insert(Hint { host, timed_out: None });
+        if let Some(slow) = timed_out {
+            *hint = Hint { host, timed_out: Some((slow, time::now())) };
+        } else if hint.timed_out.is_none_or(|(slow, at)| slow != host || time::since(at) >= AVOIDED_FOR) {
+            hint.host = host;
+        }
     }
 }
 

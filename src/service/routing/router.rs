@@ -93,7 +93,11 @@ impl Route for Router {
                 // A local replica reaches the leader by itself.
                 leader.filter(|_| host != groups.host.id()).unwrap_or(host)
             };
-            self.routing.set_hint(group, next);
+            let has_timed_out = matches!(
+                outcome,
+                Err(ClientError::Unknown(Uncertainty::Timeout) | ClientError::Rejected(Rejection::TimedOut))
+            );
+            self.routing.set_hint(group, next, has_timed_out.then_some(host));
             return outcome;
         }
         Err(ClientError::Rejected(rejection))

@@ -127,7 +127,10 @@ impl Routing {
         let hint = hints.entry(group).or_insert(Hint { host, timed_out: None });
         if let Some(slow) = timed_out {
             *hint = Hint { host, timed_out: Some((slow, time::now())) };
-        } else if hint.timed_out.is_none_or(|(slow, at)| slow != host || time::since(at) >= AVOIDED_FOR) {
+        } else if hint
+            .timed_out
+            .is_none_or(|(slow, at)| slow != host || time::since(at) >= AVOIDED_FOR)
+        {
             hint.host = host;
         }
     }

@@ -95,7 +95,8 @@ impl Route for Router {
             };
             let has_timed_out = matches!(
                 outcome,
-                Err(ClientError::Unknown(Uncertainty::Timeout) | ClientError::Rejected(Rejection::TimedOut))
+                Err(ClientError::Unknown(Uncertainty::Timeout)
+                    | ClientError::Rejected(Rejection::TimedOut))
             );
             self.routing.set_hint(group, next, has_timed_out.then_some(host));
             return outcome;

@@ -72,8 +72,8 @@ fn long_range_keys_count_and_script_each_read_one_state() {
     let replies: Vec<_> = std::thread::scope(|scope| {
         scope.spawn(|| {
             check(&mut mover, "SELECT 1 => OK");
-            let moves = [["a", "z"], ["z", "a"]].into_iter().cycle();
-            for [from, to] in moves.take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            let directions = [["a", "z"], ["z", "a"]].into_iter().cycle();
+            for [from, to] in directions.take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 for request in ["MULTI", &format!("DEL {from}"), &format!("SET {to} 7"), "EXEC"] {
                     mover.say(request).unwrap();
                 }

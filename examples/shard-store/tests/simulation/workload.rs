@@ -153,7 +153,7 @@ impl Client {
             span.start = next;
         }
 
-        assert_eq!(snapshot.keys, i64::try_from(entries.len()).unwrap());
+        assert_eq!(snapshot.keys, i64::try_from(entries.len()).expect("the keys are few"));
         let find = |number| entries.iter().find(|(key, _)| *key == account(number));
         let of = |number| balance(number, find(number).map_or(&Outcome::Nil, |(_, found)| found));
         self.history().balances.push((0..ACCOUNTS).map(of).collect());

@@ -54,12 +54,12 @@ pub(crate) fn samples<K: Key>(prefix: &[u8]) -> Vec<Vec<u8>> {
     };
 
     let changes = (0..used).flat_map(|position| (0..TEXTS.len()).map(move |new| (position, new)));
-    let changed = changes.filter_map(|(position, new)| {
+    let keys = changes.filter_map(|(position, new)| {
         let mut choices = valid;
         choices[position] = new;
         make(choices).0
     });
-    changed.collect()
+    keys.collect()
 }
 
 /// Gives a type the values with these positions in their lists.

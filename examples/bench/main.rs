@@ -93,7 +93,8 @@ async fn run(mut options: Options) -> Result<Report, String> {
             options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
             options.plan.carrier = carrier;
 
-            run_cluster(&options, options.groups.get(index).copied(), &mut report).await?;
+            let groups = options.groups.get(index).copied();
+            Box::pin(run_cluster(&options, groups, &mut report)).await?;
         }
     }
     Ok(report)

@@ -137,10 +137,12 @@ fn wait_until_current(target: &OneNode, socket: &Path) -> Result<(), Failure> {
 
     let began = Instant::now();
     while began.elapsed() < CATCH_UP_TIMEOUT {
-        match ask::one(socket, Request::Status, target.timeout)? {
-            Answer::Status(status) if status.committed >= needed => return Ok(()),
-            _ => std::thread::sleep(CATCH_UP_PAUSE),
+        if let Answer::Status(status) = ask::one(socket, Request::Status, target.timeout)?
+            && status.committed >= needed
+        {
+            return Ok(());
         }
+        std::thread::sleep(CATCH_UP_PAUSE);
     }
     Err(unconfirmed())
 }

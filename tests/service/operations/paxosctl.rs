@@ -176,7 +176,7 @@ async fn can_stop_waits_for_another_voter_to_apply_even_while_all_are_ready() {
     assert_eq!(operator.prints("status 1", build).await.matches(build).count(), 3);
 
     let held = Arc::new(Semaphore::new(0));
-    let hold = |node: &AppNode<Counter>| {
+    let block = |node: &AppNode<Counter>| {
         let node = node.clone();
         let held = Arc::clone(&held);
         let (release, released) = mpsc::channel::<()>();
@@ -186,7 +186,7 @@ async fn can_stop_waits_for_another_voter_to_apply_even_while_all_are_ready() {
         };
         (release, async move { node.read(query).await })
     };
-    let (releases, queries): (Vec<_>, Vec<_>) = nodes[1..].iter().map(hold).unzip();
+    let (releases, queries): (Vec<_>, Vec<_>) = nodes[1..].iter().map(block).unzip();
 
     let check = async {
         drop(held.acquire_many(2).await);

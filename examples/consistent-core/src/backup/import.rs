@@ -90,7 +90,7 @@ pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), Strin
         }
         Ok(())
     };
-    target.create(store, order, confirm).await
+    Box::pin(target.create(store, order, confirm)).await
 }
 
 /// Returns the innermost cause, since tonic's own messages say only "transport error".

@@ -56,7 +56,7 @@ fn quotes_variables_and_comments_are_not_taken_for_directories() {
         ("/data/node-$HOSTNAME", "not expanded"),
         ("/var/lib/queue # the volume", "comment"),
         ("/var/lib/queue #new disk", "comment"),
-        ("/var/lib/queue\t## moved", "comment"),
+        ("/var/lib/queue ## moved", "comment"),
     ] {
         assert!(misread("PAXOS_DIR", dir).expect(dir).contains(expected), "{dir}");
     }

@@ -295,7 +295,12 @@ fn restarted_app_catches_up_under_load() {
         let cluster = default_cluster(3);
         let nodes = start_chores(&cluster).await;
         let restart = async { count(&cluster.restart(2, Chores::default()).await.unwrap()).await };
-        catches_up_under_load(&cluster, async |chore| nodes[0].execute(chore).await, restart).await;
+        Box::pin(catches_up_under_load(
+            &cluster,
+            async |chore| nodes[0].execute(chore).await,
+            restart,
+        ))
+        .await;
     });
 }
 
@@ -308,7 +313,12 @@ fn restarted_tables_catch_up_under_load() {
             let node = cluster.restart_tables::<ChoreTables>(2).await.unwrap();
             node.read(done).await.unwrap()
         };
-        catches_up_under_load(&cluster, async |chore| nodes[0].execute(chore).await, restart).await;
+        Box::pin(catches_up_under_load(
+            &cluster,
+            async |chore| nodes[0].execute(chore).await,
+            restart,
+        ))
+        .await;
     });
 }
 
@@ -324,7 +334,12 @@ fn state_machine_catches_up_under_load_and_keeps_one_image() {
 
         let restart =
             async { cluster.restart_with(2, open).await.unwrap().group().query(()).await.unwrap() };
-        catches_up_under_load(&cluster, async |chore| group.execute(chore).await, restart).await;
+        Box::pin(catches_up_under_load(
+            &cluster,
+            async |chore| group.execute(chore).await,
+            restart,
+        ))
+        .await;
         sleep(10 * SECOND).await;
         assert_eq!(images(&cluster.dir(0)).len(), 1);
     });

@@ -92,7 +92,7 @@ fn range_whose_first_row_is_wrong_is_rejected_and_lookups_work() {
         let cluster = cluster();
         let nodes = cluster.start_tables::<Tally>().await.unwrap();
         let lowest = async |node: &TallyNode| {
-            node.read(|view| view.range(PRICES, ..).next().map(|(price, _)| price)).await
+            node.read(|view| view.range(PRICES, ..).next().map(|(price, ())| price)).await
         };
         for price in [10, 11, 95] {
             nodes[0].execute(Command::Price(price.into())).await.unwrap().unwrap();

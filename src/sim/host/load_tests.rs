@@ -33,7 +33,7 @@ struct Arrival {
 /// if each has a batch of its own. Without a `node`, they arrive at any.
 fn draw_stream(rng: &mut Rng, costs: Costs, cost: Duration, node: Option<usize>) -> Vec<Arrival> {
     let interval = ((costs.of_batch(1) + cost) * 4).max(Duration::from_millis(20));
-    let count = LENGTH.div_duration_f64(interval) as u32;
+    let count = (LENGTH.as_nanos() / interval.as_nanos()) as u32;
     let arrival = |place: u32| Arrival {
         after: interval * place + rng.duration(Duration::ZERO, interval),
         node: node.unwrap_or_else(|| rng.below(3) as usize),

@@ -295,7 +295,9 @@ fn wiped_member_that_lists_only_itself_founds_nothing_while_its_name_fails() {
         let machine = &cluster.machines[2];
         cluster.members[2].process.kill();
         cluster.world.set_name("alias", &[machine.address()]);
-        names.iter().for_each(|name| fail(&cluster.world, name));
+        for name in names {
+            fail(&cluster.world, name);
+        }
         cluster.world.run_for(50 * SECOND).unwrap();
 
         let mut settings = named_settings(machine);
@@ -315,7 +317,9 @@ fn members_meet_again_after_a_cut_while_their_names_are_denied() {
     let cluster = found(Lookups::default());
     let machines = &cluster.machines;
     let pairs = || machines.iter().flat_map(|from| machines.iter().map(move |to| (from, to)));
-    machines.iter().for_each(|machine| cluster.world.set_name(machine.name(), &[]));
+    for machine in machines {
+        cluster.world.set_name(machine.name(), &[]);
+    }
     for (from, to) in pairs().filter(|(from, to)| from.name() != to.name()) {
         cluster.world.block(from, to);
     }

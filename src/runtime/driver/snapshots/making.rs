@@ -56,7 +56,9 @@ impl Snapshots {
         // The snapshot would keep a replay that differs from what this node has served, and the log
         // that shows the difference would be trimmed (H15).
         let is_due = (is_due || is_interim) && env.shared.replay_objection().is_none();
-        if !(is_requested || is_due && self.has_snapshot_turn(env, links, now)) {
+        // The peer that waits for it may hold the turn, for an image that is queued behind its backlog.
+        let is_wanted = self.interim.is_wanted;
+        if !(is_requested || is_due && (is_wanted || self.has_snapshot_turn(env, links, now))) {
             return;
         }
 

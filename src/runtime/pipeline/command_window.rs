@@ -59,9 +59,8 @@ pub(super) struct CommandWindow {
     /// Whether two batches share the window, so that the state machine does not idle during a commit.
     is_split: bool,
     pub(super) work: OwnWork,
-    /// The last round's commands, their time in `apply`, its delay, and its delay for each command.
-    commands: u64,
-    own_time: u64,
+    /// The last round's work in `apply`, its delay, and its delay for each command.
+    own: Work,
     pub(super) delay: u64,
     pace: u64,
     /// The state machine's time for each batch of that round.
@@ -112,10 +111,10 @@ impl CommandWindow {
         let delay = nanos(self.work.ended.since(round.began));
         let own = self.work.total.since(round.work_before);
         // If more commands took the same time, most of it was not their doing.
-        let is_flat =
-            commands * 2 >= self.commands * 3 && own.nanos.abs_diff(self.own_time) <= own.nanos / 8;
-        self.commands = commands;
-        self.own_time = own.nanos;
+        // A slot may also hold other nodes' commands, which count here as its time does.
+        let is_flat = own.commands * 2 >= self.own.commands * 3
+            && own.nanos.abs_diff(self.own.nanos) <= own.nanos / 8;
+        self.own = own;
         self.delay = delay;
         let batch_time = own.nanos / own.batches.max(1);
         self.batch_time = Some(batch_time);
@@ -142,16 +141,16 @@ impl CommandWindow {
                 growth = LONG_ROUND_GROWTH;
             }
         }
-        self.earn(round, growth);
+        self.earn(round, commands, growth);
     }
 
-    fn earn(&mut self, round: &Round, growth: u32) {
+    fn earn(&mut self, round: &Round, total: u64, growth: u32) {
         if round.began >= self.period_began && self.work.ended.since(self.period_began) >= PERIOD {
             self.period_began = self.work.ended;
             self.earned = [self.earned[1], Counts::default()];
         }
 
-        let time = self.pace.saturating_mul(self.commands).max(1);
+        let time = self.pace.saturating_mul(total).max(1);
         for index in variants::used(&round.in_flight) {
             let commands = u64::from(round.in_flight[index]);
             let in_time = commands.saturating_mul(self.delay_max) / time;

@@ -157,6 +157,7 @@ impl Model {
                 self.applied += 1;
                 node.work.total.nanos += entry.work.nanos;
                 node.work.total.batches += 1;
+                node.work.total.commands += entry.work.commands;
                 node.work.ended = self.now;
             }
         }

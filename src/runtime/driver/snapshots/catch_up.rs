@@ -24,6 +24,8 @@ pub(super) struct CatchUp {
     /// The attempts since the last copy.
     attempts: usize,
     copy_took: Duration,
+    /// The time of the backlog, when the replica last asked for a snapshot.
+    backlog: Duration,
     /// Whether the replica has kept up with the log at any time since its start.
     was_current: bool,
 }
@@ -34,6 +36,11 @@ impl CatchUp {
         self.attempts = 0;
         self.copy_took = took;
     }
+}
+
+fn time_at_rate_limit(env: &Env, bytes: u64) -> Duration {
+    let rate = env.options.snapshot_receive_bytes_per_second.max(1);
+    Duration::from_millis(bytes.saturating_mul(1000) / rate)
 }
 
 impl Snapshots {
@@ -52,6 +59,7 @@ impl Snapshots {
         {
             // A peer that is about as far behind has nothing worth a copy.
             let most = applied.number() + committed.distance_from(applied) * 3 / 4;
+            self.catch_up.backlog = backlog;
             shared.set_catch_up_above(Slot::new(most));
         }
     }
@@ -63,8 +71,19 @@ impl Snapshots {
             Some(on_disk) => on_disk.lag_bytes_max(&env.options),
             None => self.newest().map_or(0, |meta| meta.bytes),
         };
-        let rate = env.options.snapshot_receive_bytes_per_second.max(1);
-        Duration::from_millis(bytes.saturating_mul(1000) / rate).max(self.catch_up.copy_took * 2)
+        time_at_rate_limit(env, bytes).max(self.catch_up.copy_took * 2)
+    }
+
+    /// Goes on with the backlog if an offered snapshot would take longer. Returns whether it does. A
+    /// new member has no snapshot of its own, and so learns the size only from the offer.
+    pub(super) fn declines_slow_copy(&mut self, env: &Env, from: ReplicaId, bytes: u64) -> bool {
+        let time = time_at_rate_limit(env, bytes);
+        let declines = self.repair.is_optional() && time > self.catch_up.backlog;
+        if declines {
+            self.catch_up.copy_took = time;
+            self.repair.on_refused(from);
+        }
+        declines
     }
 
     fn may_catch_up(&self, deps: &Deps<'_>) -> bool {

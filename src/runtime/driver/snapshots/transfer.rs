@@ -147,7 +147,7 @@ impl Snapshots {
 
     fn on_offer(&mut self, deps: &Deps<'_>, from: ReplicaId, meta: SnapshotMeta, now: Time) {
         let repair_above = self.state_wanted_above(deps.env);
-        if !self.may_download(meta.bytes) {
+        if self.declines_slow_copy(deps.env, from, meta.bytes) || !self.may_download(meta.bytes) {
             return self.receiver.refused(from);
         }
 

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use paxos::tables::{
-    AnyIndex, AnyTable, Borrowed, ForEachRow, Index, Migration, MoveRows, Table, TableApp, Tables,
-    Transaction, View,
+    AnyIndex, AnyTable, Borrowed, ForEachRow, Index, Migration, MoveRows, Retired, Table, TableApp,
+    Tables, Transaction, View,
 };
 use paxos::{Context, LogClock, StateDir, StateMachine as _};
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,7 @@ struct Release {
     variant: u8,
     level: u32,
     has_migrations: bool,
+    retires_migrations: bool,
 }
 
 thread_local! {
@@ -111,6 +112,9 @@ impl TableApp for Notes {
     }
 
     fn migrations() -> Vec<&'static dyn Migration> {
+        if RELEASE.get().retires_migrations {
+            return vec![const { &Retired::new("move", 1) }, const { &Retired::new("see", 1) }];
+        }
         if RELEASE.get().has_migrations { vec![MOVE, SEE] } else { Vec::new() }
     }
 }
@@ -259,7 +263,13 @@ async fn index_matches_a_filter_through_rollbacks_changed_functions_and_copies()
     }
 }
 
-const MIGRATING: Release = Release { has_index: false, variant: 0, level: 1, has_migrations: true };
+const MIGRATING: Release = Release {
+    has_index: false,
+    variant: 0,
+    level: 1,
+    has_migrations: true,
+    retires_migrations: false,
+};
 
 fn rows(view: &View) -> Model {
     if view.has_migrated(MOVE) {
@@ -300,7 +310,7 @@ async fn migrations_keep_every_row_between_commands_restarts_and_copies() {
         assert!(view.has_migrated(SEE) && lasting.iter().all(|id| view.contains(SEEN, id)));
         assert!(catch_unwind(AssertUnwindSafe(|| view.len(NOTES))).is_err());
         drop(tables);
-        let later = open(&dir, Release { has_migrations: false, ..MIGRATING }).unwrap();
+        let later = open(&dir, Release { retires_migrations: true, ..MIGRATING }).unwrap();
         assert_eq!(later.view().len(NOTES), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Three replicas on one thread, with messages passed by function call and logs in memory.
 //!
-//! Every replica applies each command individually. `benches/peers` and `tools/instructions.rs`
+//! Every replica applies each command individually. `benches/peers` and `benches/instructions.rs`
 //! also include this file.
 
 use std::hint::black_box;

@@ -175,7 +175,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is near or at its quota."
-          runbook_url: examples/consistent-core/docs/semantics.md#quota
+          runbook_url: servers/consistent-core/docs/semantics.md#quota
 
       - alert: PaxosSnapshotFailing
         expr: paxos_problem{name="snapshot_failed"}

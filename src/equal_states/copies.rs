@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - Time and silence are never evidence.
-//! - This file imports only the rules of audits, because tools/model/audits compiles it too.
+//! - This file imports only the rules of audits, because verify/model/audits compiles it too.
 
 use paxos_core::ids::{ReplicaId, Slot};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Fuzz targets for the private decoders of this crate, run by `fuzz/` and `tests/corpora`.
+//! Fuzz targets for the private decoders of this crate, run by `verify/fuzz/` and `tests/corpora`.
 //!
 //! Not part of the public API.
 

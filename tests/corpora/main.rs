@@ -1,13 +1,13 @@
 //! Replays the fuzz corpora without a fuzzer, on any toolchain, and tests the CBOR codec on generated
 //! values.
 //!
-//! To pin a fuzzer finding, add its input to fuzz/corpus under a descriptive name. To run a subset,
+//! To pin a fuzzer finding, add its input to verify/fuzz/corpus under a descriptive name. To run a subset,
 //! use `CORPUS=<target>/<file> cargo test --test corpora`; a prefix also works.
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 // A dependency on its package would also compile the fuzzer's runtime.
-#[path = "../../fuzz/src/lib.rs"]
+#[path = "../../verify/fuzz/src/lib.rs"]
 pub mod fuzz;
 
 mod cbor;

@@ -13,7 +13,7 @@ use crate::targets::{self, Target};
 const CORPUS_BYTES_MAX: u64 = 24 << 10;
 
 pub(crate) fn fuzz_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../verify/fuzz")
 }
 
 /// Returns a target's inputs, sorted by name.

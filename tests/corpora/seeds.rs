@@ -1,7 +1,7 @@
 //! The initial fuzzing inputs: one of each kind that a target parses.
 //!
 //! After a format change, `REGENERATE=1 cargo test --test corpora seeds` rewrites the `seed-*`
-//! files in fuzz/corpus.
+//! files in verify/fuzz/corpus.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -45,8 +45,8 @@ fn input_from_hex(first_byte: u8, hex: &str) -> Vec<u8> {
 
 /// Returns each call's newest request, and a batch of each codec, from the golden files.
 fn kafka() -> Seeds {
-    let requests = include_str!("../../examples/topics/tests/golden/messages.txt");
-    let batches = include_str!("../../examples/topics/tests/golden/batches.txt");
+    let requests = include_str!("../../servers/topics/tests/golden/messages.txt");
+    let batches = include_str!("../../servers/topics/tests/golden/batches.txt");
 
     let mut seeds = Seeds::new();
     for (selector, text, hex_column) in [(0, requests, 2), (1, batches, 1)] {

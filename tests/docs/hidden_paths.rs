@@ -38,7 +38,9 @@ fn examples_and_pages_use_the_paths_that_rustdoc_shows() {
     assert!(hidden.contains("archive") && hidden.contains("Slot"), "{hidden:?}");
 
     let mut sources = all();
-    sources.retain(|file| file.path.starts_with("examples/") || file.path.starts_with("src/"));
+    sources.retain(|file| {
+        ["examples/", "servers/", "src/"].iter().any(|top| file.path.starts_with(top))
+    });
     for document in documents() {
         let path = document.strip_prefix(root()).unwrap().to_str().unwrap();
         // These describe the released paths.

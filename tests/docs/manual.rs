@@ -45,7 +45,9 @@ fn tutorial_matches_its_crate() {
 fn lines_with_strings() -> Vec<String> {
     let mut lines = Vec::new();
     for source in libraries() {
-        if source.path.contains("/tests") || source.path.starts_with("examples/") {
+        if source.path.contains("/tests")
+            || ["examples/", "servers/"].iter().any(|top| source.path.starts_with(top))
+        {
             continue;
         }
 

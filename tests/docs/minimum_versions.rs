@@ -24,8 +24,12 @@ fn versions(lock: &str, package: &str) -> Vec<[u32; 3]> {
 
 #[test]
 fn lock_files_have_no_known_vulnerable_versions() {
-    let locks =
-        ["Cargo.lock", "fuzz/Cargo.lock", "benches/hiqlite/Cargo.lock", "benches/peers/Cargo.lock"];
+    let locks = [
+        "Cargo.lock",
+        "verify/fuzz/Cargo.lock",
+        "benches/hiqlite/Cargo.lock",
+        "benches/peers/Cargo.lock",
+    ];
     for lock in locks.map(read) {
         for (package, floor, why) in FLOORS {
             let versions = versions(&lock, package);

@@ -248,7 +248,7 @@ fn tidy_one_value_per_binding() {
         assert_eq!(starts_with_tuple_binding(code), is_fault, "{code}");
     }
 
-    let kv = all().into_iter().filter(|source| source.path.starts_with("examples/kv/"));
+    let kv = all().into_iter().filter(|source| source.path.starts_with("servers/kv/"));
     let mut faults = Vec::new();
     for source in libraries().into_iter().chain(kv) {
         let code: String = source.code().map(|(_, line)| line).collect();

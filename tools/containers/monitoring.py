@@ -118,7 +118,7 @@ def check_alerts() -> None:
 
 def check_names() -> None:
     """Checks that the source mentions each metric and problem, which catches most renames."""
-    paths = [*ROOT.glob("src/**/*.rs"), *ROOT.glob("examples/*/src/**/*.rs")]
+    paths = [*ROOT.glob("src/**/*.rs"), *ROOT.glob("servers/*/src/**/*.rs")]
     source = "".join(path.read_text() for path in paths)
     names = set(re.findall(r'"(\w+)"', source))
     # A macro names these metrics after fields.

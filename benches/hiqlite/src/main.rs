@@ -1,7 +1,7 @@
 //! Runs the load of `bench --app record --state tables` on hiqlite. README.md lists what differs.
 
 mod cluster;
-#[path = "../../../examples/bench/keys.rs"]
+#[path = "../../bench/keys.rs"]
 #[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
 mod keys;
 mod load;

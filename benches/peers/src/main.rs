@@ -11,16 +11,16 @@ mod hosts;
 mod load;
 mod partitions;
 
-#[path = "../../../examples/consistent-core/src/client.rs"]
+#[path = "../../../servers/consistent-core/src/client.rs"]
 #[allow(dead_code, unreachable_pub, reason = "watches are not measured")]
 mod client;
-#[path = "../../../examples/bench/keys.rs"]
+#[path = "../../bench/keys.rs"]
 #[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
 mod keys;
-#[path = "../../../examples/consistent-core/src/messages.rs"]
+#[path = "../../../servers/consistent-core/src/messages.rs"]
 #[allow(dead_code, unreachable_pub, reason = "only some are sent")]
 mod messages;
-#[path = "../../../tools/chaos/preset.rs"]
+#[path = "../../../verify/chaos/preset.rs"]
 #[allow(dead_code, reason = "links that flap are not measured")]
 mod preset;
 

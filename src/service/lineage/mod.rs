@@ -12,7 +12,7 @@
 //! | `tokens` | Keeps fencing tokens rising |
 //! | `advice` | Writes the advice for operators |
 //!
-//! `tools/model/restores` compiles the decisions and the advice, and checks them exhaustively.
+//! `verify/model/restores` compiles the decisions and the advice, and checks them exhaustively.
 
 mod advice;
 pub(super) mod conflict;

@@ -8,7 +8,7 @@ use std::{env, thread};
 use crate::poll::{PATIENCE, wait_for_within};
 use crate::process::Process;
 
-/// The only variables that a child inherits. `MUTANT` selects a mutant of `tools/mutants`.
+/// The only variables that a child inherits. `MUTANT` selects a mutant of `verify/mutants`.
 const INHERITED: [&str; 8] = [
     "PATH",
     "TMPDIR",

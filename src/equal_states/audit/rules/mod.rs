@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - This folder imports only the rules on copies, because tools/model/audits compiles it too.
+//! - This folder imports only the rules on copies, because verify/model/audits compiles it too.
 
 mod auditor;
 mod budget;

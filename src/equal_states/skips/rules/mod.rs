@@ -8,7 +8,7 @@
 //!
 //! - All replicas that serve a slot skip the same commands of it, so nothing is taken back.
 //! - Time decides nothing. It only paces the frames.
-//! - This folder imports only the rules on copies, because tools/model/audits compiles it too.
+//! - This folder imports only the rules on copies, because verify/model/audits compiles it too.
 
 mod entry;
 mod frame;

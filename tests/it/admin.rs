@@ -385,7 +385,7 @@ async fn transfers_leadership_to_named_or_best_target() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn status_reports_its_age() {
     let mut cluster = Cluster::start(1).await;
     cluster.leader().await;

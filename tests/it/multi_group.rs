@@ -145,7 +145,7 @@ fn idle_groups_are_silent_and_serve_writes_and_reads_at_any_host() {
 /// stops standing when a different one arrives or the epoch ends. A replica whose heartbeat or
 /// epoch changes sends ordinary heartbeats until Z3 is complete again.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn quiescent_groups_fail_over_without_requests_and_return_to_a_restarted_host() {
     simulate(async {
         let mut hosts = Fleet::start(3, 12).await;

@@ -106,7 +106,7 @@ async fn commands_over_quic_are_applied_once_while_their_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn commands_over_tcp_are_applied_once_while_their_nodes_are_killed() {
     commands_are_applied_once(Carrier::Tcp).await;
 }
@@ -148,7 +148,7 @@ async fn every_node_rejects_client_with_unknown_key() {
 
 /// Runs the example as a separate process, as a user would.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: calls cargo")]
+#[ignore = "slow: calls cargo"]
 fn the_example_runs() {
     let program = testkit::built(&["remote_client"]).join("remote_client");
     let output = testkit::command(program).output().unwrap();

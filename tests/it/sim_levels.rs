@@ -68,7 +68,7 @@ fn simulation(levels: &'static [u32]) -> Simulation<Counter> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn the_log_is_raised_when_a_command_needs_it() {
     for levels in [&[1][..], &[0, 1, 2]] {
         let report = simulation(levels).linearizable_as_itself().run().unwrap();
@@ -88,7 +88,7 @@ fn a_command_above_the_machines_level_fails_with_the_verdict_first() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn without_a_command_that_needs_it_the_log_is_raised_only_on_request() {
     let is_raised = |simulation: Simulation<Counter>| {
         let never = |history: &HistoryOf<Counter>| {

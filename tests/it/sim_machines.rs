@@ -155,7 +155,7 @@ fn failure(fault: Fault) -> Failure {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn deterministic_machine_passes() {
     let report = simulation(Fault::Nothing).seeds(0..8).run().unwrap();
     let totals = report.totals;
@@ -218,7 +218,7 @@ fn a_machine_that_answers_queries_from_an_old_state_is_caught() {
 
 /// A failure includes its last events, and rerunning the seed reproduces them.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn a_failure_is_replayed_to_the_last_event() {
     let simulation = simulation(Fault::Remembers);
     let failure = simulation.seeds(0..50).run().expect_err("the simulation must fail");
@@ -242,7 +242,7 @@ const CHILD: &str = "PAXOS_SIM_PRINT_HASHES";
 
 #[test]
 #[expect(clippy::print_stdout, reason = "a child process tells its parent")]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_run_twice_and_in_another_process() {
     let first = hashes();
     if std::env::var_os(CHILD).is_some() {

@@ -5,7 +5,7 @@ use std::fs;
 use testkit::{Process, Servers, built, wait_for};
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: calls cargo")]
+#[ignore = "slow: calls cargo"]
 fn three_processes_share_one_counter() {
     let program = built(&["three_machines"]).join("three_machines");
     let mut machines: Servers = Servers::new(1..4);

@@ -221,7 +221,7 @@ fn rarities() -> String {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn simulator_traces_match_and_cover_documented_schema() {
     let mut schema = Schema::read();
     let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };

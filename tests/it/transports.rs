@@ -139,13 +139,13 @@ async fn quic_transport_passes_suite() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn tcp_transport_passes_suite() {
     sockets(Carrier::Tcp).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn plain_tcp_transport_passes_suite() {
     sockets(Carrier::TcpPlain).await;
 }

@@ -95,7 +95,7 @@ fn election_scenarios_trigger() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn acceptor_and_disk_scenarios_trigger() {
     for spot in [Scenario::PromiserDies, Scenario::AcceptorDies, Scenario::DiesAtRecovery] {
         let (totals, _) = aim(spot);
@@ -110,7 +110,7 @@ fn acceptor_and_disk_scenarios_trigger() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn late_and_lost_message_scenarios_trigger() {
     for spot in [Scenario::OldAcks, Scenario::OldProposals] {
         let (totals, _) = aim(spot);

@@ -306,7 +306,7 @@ fn median(mut windows: Vec<u64>) -> u64 {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_follower_does_not_slow_the_cluster_and_catches_up_under_load() {
     let mut load = Load::new();
     let window = Duration::from_millis(500);

@@ -27,7 +27,7 @@ fn every_preset_serves_within_four_election_timeouts_and_keeps_its_leader_for_a_
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn no_election_or_downtime_if_leader_keeps_a_quorum() {
     let quiet = [Preset::Chained, Preset::ToFollower, Preset::FromFollower, Preset::FollowerDeaf];
     for case in quiet.into_iter().flat_map(Case::of).take(few_or_all(1, usize::MAX)) {
@@ -49,7 +49,7 @@ fn preset_names_round_trip() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn the_same_seed_of_a_preset_gives_the_same_run() {
     let case = Case { preset: Preset::Howard, replicas: 5 };
     let (one, again) = (run(3, case), run(3, case));

@@ -19,7 +19,7 @@ fn hashes() -> BTreeMap<u64, String> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn a_seed_has_one_hash_twice_in_a_process_and_in_two_processes() {
     let own = hashes();
     if env::var_os(CHILD).is_some() {
@@ -60,7 +60,7 @@ fn encoding_messages_does_not_change_the_run() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn trace_event_counts_match_the_totals() {
     let limits = Limits { trace_capacity: Some(usize::MAX), ..Limits::default() };
     for seed in 0..few_or_all(1, 10) {

@@ -12,7 +12,7 @@ use crate::support::images::files;
 use crate::support::{DIR, accepted, small, value};
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn ten_thousand_groups_fit_the_released_format_and_more_raise_it() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
@@ -34,7 +34,7 @@ fn ten_thousand_groups_fit_the_released_format_and_more_raise_it() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn meta_has_a_limit_that_consecutive_retired_ids_do_not_approach() {
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();

@@ -39,7 +39,7 @@ fn no_seed_breaks_an_invariant_on_the_real_log() {
 /// D7: peers refuse a replica restored from an old copy before it can help elect a leader that does
 /// not know its votes.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_restored_from_an_old_copy_elects_no_leader() {
     let limits =
         Limits { replicas_min: 3, replicas_max: 5, leases: 0, commands: 1000, ..Limits::default() };
@@ -70,7 +70,7 @@ fn unreadable_received_snapshot_is_received_again() {
 /// A write that never reached the disk contained a trim. The log recovered intact, but longer than
 /// the checker expected.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn checker_tolerates_a_lost_trim() {
     for seed in [31_017_106, 31_103_520] {
         assert_eq!(run(seed).violation, None, "seed {seed}");

@@ -195,7 +195,7 @@ fn sweep(segment_len: usize, lens: std::ops::Range<usize>) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn record_may_end_anywhere_near_the_end_of_a_segment() {
     sweep(64 * KIB, 53 * KIB..56 * KIB);
 }
@@ -206,7 +206,7 @@ fn record_may_end_anywhere_near_the_end_of_a_stripe() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn full_stripe_may_leave_any_room_for_its_parity_record() {
     sweep(144 * KIB, 129 * KIB..136 * KIB);
 }

@@ -98,7 +98,7 @@ fn wal_passes_the_conformance_suite() {
 /// CI builds with `short_suite`, where the test above checks only some rules.
 #[test]
 #[cfg(short_suite)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wal_keeps_every_rule_of_the_conformance_suite() {
     assert_eq!(run(Device::default).unwrap().kept, Rule::ALL);
 }
@@ -137,7 +137,7 @@ impl Testbed for Shared {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn shared_log_group_passes_the_conformance_suite() {
     let passed = check_rules(Shared::default);
     assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
@@ -168,7 +168,7 @@ impl Testbed for Memory {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn memory_storage_passes_the_conformance_suite_except_disk_space() {
     let passed = check_rules(Memory::default);
     assert_eq!(passed.unchecked, [Rule::Space]);

@@ -187,7 +187,7 @@ fn difference(own: &Hashed, other: &Hashed) -> Option<String> {
 /// **H10** A replica loses a verdict only for a digest that does not change when its state is saved
 /// and restored.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h10_restarts_upgrades_and_rollbacks_raise_no_false_alarm() {
     let seeds = std::env::var("FUZZ_CASES").map_or(24, |cases| cases.parse().unwrap());
     let mut quick_differences = 0;

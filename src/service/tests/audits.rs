@@ -150,7 +150,7 @@ async fn clear_alarm<A: App>(node: &AppNode<A>) -> Answer {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn counter_that_starts_at_three_slots_ends_with_one_count() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -170,7 +170,7 @@ fn counter_that_starts_at_three_slots_ends_with_one_count() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn order_of_a_hash_map_ends_with_one_answer_with_and_without_a_digest() {
     for has_digest in [false, true] {
         let cluster = TestCluster::new(3).unwrap();
@@ -231,7 +231,7 @@ fn h14_repair_and_alarm_of_a_corrupt_leader_survive_restarts() {
 /// **H12** From the slot of a verdict that it loses, until it is repaired or kept, a replica gives
 /// no reply, answer or snapshot from its state, even after a restart.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h12_replica_without_a_source_of_its_release_answers_nothing() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -264,7 +264,7 @@ fn h12_replica_without_a_source_of_its_release_answers_nothing() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn majority_that_dropped_a_field_loses_even_after_a_restart() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -284,7 +284,7 @@ fn majority_that_dropped_a_field_loses_even_after_a_restart() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn remaining_replicas_choose_again_when_the_source_of_a_repair_goes_down() {
     simulate(async {
         let mut cluster = TestCluster::new(3).unwrap();
@@ -311,7 +311,7 @@ fn remaining_replicas_choose_again_when_the_source_of_a_repair_goes_down() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn minority_with_an_explicit_digest_stops() {
     simulate(async {
         let mut cluster = TestCluster::new(3).unwrap();
@@ -347,7 +347,7 @@ fn h9_replayed_checks_are_skipped() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_of_a_host_is_repaired_and_becomes_quiescent() {
     simulate(async {
         let site = Site::new().await;

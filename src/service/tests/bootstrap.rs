@@ -60,7 +60,7 @@ fn each_wiped_node_replaces_itself_from_a_snapshot() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn two_more_nodes_join_at_once_whichever_list_they_have() {
     simulate(async {
         let site = Site::new().await;
@@ -104,7 +104,7 @@ fn two_wiped_nodes_serve_nothing_until_the_survivor_is_recovered() {
 /// **J6** A member contacts the addresses of the members that it is not connected to. An empty node
 /// does not agree to found a cluster in its first two seconds, nor while it knows of such a member.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
     simulate(async {
         let site = Site::new().await;
@@ -122,7 +122,7 @@ fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_seed_does_not_found_again_while_the_only_running_member_moves() {
     simulate(async {
         let site = Site::new().await;

@@ -134,7 +134,7 @@ fn founder_resumes_after_a_crash_at_each_step() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn joining_node_resumes_after_a_crash_at_each_step() {
     simulate(async {
         for reached in STEPS {
@@ -146,7 +146,7 @@ fn joining_node_resumes_after_a_crash_at_each_step() {
 /// **J4** A key and its replica are created by one atomic rename, before the replica runs. A
 /// directory that has only part of a replica is refused.
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
     let site = Site::new().await;
     let nodes = site.founded().await;

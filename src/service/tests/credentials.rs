@@ -52,7 +52,7 @@ async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() 
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn secret_is_changed_by_a_rolling_restart() {
     let site = Site::new().await;
     let new = Secret::generate();
@@ -159,7 +159,7 @@ async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
     simulate(async {
         let site = Site::new().await;

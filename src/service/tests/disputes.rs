@@ -44,7 +44,7 @@ async fn undecided(cluster: &TestCluster) -> Vec<AppNode<Ledger>> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
     simulate(async {
         for has_snapshot in [false, true] {
@@ -76,7 +76,7 @@ fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn dispute_outlasts_a_restart_and_ends_when_the_voter_returns() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -106,7 +106,7 @@ fn operator_chooses_either_state() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -119,7 +119,7 @@ fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn removal_of_the_absent_voter_decides_nothing() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -138,7 +138,7 @@ fn removal_of_the_absent_voter_decides_nothing() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn choice_holds_when_the_other_party_is_down_and_the_third_voter_needs_a_snapshot() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

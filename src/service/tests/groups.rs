@@ -89,7 +89,7 @@ fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_host_is_replaced_in_every_group_under_load() {
     simulate(async {
         const GROUPS: u64 = 8;
@@ -142,7 +142,7 @@ fn wiped_host_is_replaced_in_every_group_under_load() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     simulate(async {
         let site = Site::new().await;

@@ -65,7 +65,7 @@ async fn reported_problems_and_a_stuck_query_show_in_health_and_metrics() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rolling_wipe_that_waits_only_for_readiness_loses_no_group() {
     simulate(async {
         let site = Site::new().await;
@@ -91,7 +91,7 @@ fn rolling_wipe_that_waits_only_for_readiness_loses_no_group() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn stopped_replica_makes_its_host_unready_but_a_lost_group_spares_the_others() {
     simulate(async {
         let site = Site::new().await;

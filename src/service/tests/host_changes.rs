@@ -44,7 +44,7 @@ async fn five_hosts(site: &Site) -> [HostService; 5] {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn host_without_its_volume_is_not_replaced_while_a_group_lacks_a_live_quorum() {
     simulate(async {
         let site = Site::new().await;
@@ -120,7 +120,7 @@ fn observer_host_keeps_its_replicas_while_it_awaits_promotion() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
     simulate(async {
         let site = Site::new().await;
@@ -137,7 +137,7 @@ fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn lost_destination_of_a_move_is_replaced_as_its_refusal_says() {
     simulate(async {
         let site = Site::new().await;

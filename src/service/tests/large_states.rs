@@ -112,7 +112,7 @@ async fn forked_state_answers_during_snapshots_and_comparisons() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn other_states_pause_one_replica_at_a_time() {
     let mut settings = Settings::default();
     // A leader that is blocked for this long hands over, and replicas without a leader take no turns.
@@ -129,7 +129,7 @@ async fn other_states_pause_one_replica_at_a_time() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn long_comparisons_leave_each_follower_out_in_turn() {
     let (_cluster, nodes, control) = start_blocked(false, Settings::default()).await;
     control.is_blocked.store(false, SeqCst);

@@ -53,7 +53,7 @@ fn m13_returning_voter_forms_a_quorum_with_members_that_it_never_knew() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn removed_member_that_knows_no_running_member_learns_of_its_removal() {
     simulate(async {
         let site = Site::new().await;

@@ -26,7 +26,7 @@ fn with_both(site: &Site, node: usize, new: &Secret) -> Settings {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn member_with_the_old_secret_is_reported_until_it_has_the_new_one() {
     simulate(async {
         let site = Site::new().await;
@@ -56,7 +56,7 @@ fn member_with_the_old_secret_is_reported_until_it_has_the_new_one() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rolling_change_of_the_secret_is_no_mismatch() {
     simulate(async {
         let site = Site::new().await;

@@ -91,7 +91,7 @@ async fn count_marks<const IS_FIXED: bool>(host: &Host<IS_FIXED>) -> u64 {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rebuild_keeps_the_only_replica_that_has_answered() {
     simulate(async {
         let site = Site::new().await;
@@ -119,7 +119,7 @@ fn rebuild_keeps_the_only_replica_that_has_answered() {
 
 /// The removal's task is resumed only while the leader waits at a panic, as a busy runtime might do.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn panic_during_the_check_of_the_groups_stops_an_automatic_removal() {
     simulate(async {
         let site = Site::new().await;

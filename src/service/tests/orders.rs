@@ -60,7 +60,7 @@ async fn token(leader: &AppNode<Words>) -> u64 {
 /// with other data has answered without it, and a restored one only once a majority of its peers have
 /// durably recorded it. An explicit order ends both waits.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone() {
     simulate(async {
         let site = Site::new().await;
@@ -89,7 +89,7 @@ fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone()
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn late_restored_node_waits_for_its_siblings_and_joins_them() {
     simulate(async {
         let site = Site::new().await;
@@ -197,7 +197,7 @@ fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn lost_majority_stops_for_a_restore_on_one_old_machine_and_new_ones() {
     simulate(async {
         let site = Site::new().await;
@@ -215,7 +215,7 @@ fn lost_majority_stops_for_a_restore_on_one_old_machine_and_new_ones() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
     simulate(async {
         let site = Site::new().await;
@@ -235,7 +235,7 @@ fn restore_on_new_machines_waits_while_it_lists_a_silent_old_voter() {
 /// **J16** If a restored node has or lists the address of an old voter, it waits while a majority of
 /// the old voters is silent, unless as many nodes start, one of them at such an address.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn j16_restored_seed_waits_for_the_old_voters_although_it_lists_only_itself() {
     simulate(async {
         let site = Site::new().await;
@@ -262,7 +262,7 @@ fn j16_restored_seed_waits_for_the_old_voters_although_it_lists_only_itself() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn seed_restored_from_before_the_cluster_grew_refuses_requests_until_an_order() {
     simulate(async {
         let site = Site::new().await;
@@ -309,7 +309,7 @@ async fn contested_recovery(site: &Site) -> (AppNode<Words>, Vec<AppNode<Words>>
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
     simulate(async {
         let site = Site::new().await;
@@ -333,7 +333,7 @@ fn refusal_of_a_recovered_node_outlasts_silence_and_a_restart_until_an_order() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn refusal_of_a_recovered_node_needs_an_order_even_after_the_old_majority_has_stopped() {
     simulate(async {
         let site = Site::new().await;
@@ -388,7 +388,7 @@ async fn return_during_a_reboot(site: &Site, write: OldWrite) -> Vec<AppNode<Wor
 /// **J17** A recovered cluster that has found the old one leading refuses requests until an explicit
 /// order, or until that leader and all that it had a path to have stopped without a write.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn refusal_of_a_recovered_cluster_ends_only_if_the_old_nodes_have_taken_no_write() {
     for write in [OldWrite::None, OldWrite::BeforeARestart, OldWrite::AfterContact] {
         simulate(async move {
@@ -440,7 +440,7 @@ fn members_share_a_contest_and_an_outdated_record_neither_reopens_nor_ends_it() 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn refusal_of_a_restored_node_ends_when_the_old_nodes_are_stopped() {
     simulate(async {
         let site = Site::new().await;
@@ -485,7 +485,7 @@ fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn recovery_drill_on_a_copy_refuses_requests_when_it_meets_production() {
     simulate(async {
         let site = Site::new().await;

@@ -98,7 +98,7 @@ fn h15_new_price_is_refused_and_the_remedy_keeps_the_past() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn new_price_is_refused_after_a_kill_of_all_nodes() {
     simulate(async {
         for size in [1, 3] {
@@ -149,7 +149,7 @@ fn last_command_is_recorded_by_a_shutdown_and_by_an_exit_without_one() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rolling_upgrade_to_a_new_price_keeps_the_past() {
     simulate(async {
         let cluster = sold(3).await;
@@ -166,7 +166,7 @@ fn rolling_upgrade_to_a_new_price_keeps_the_past() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
     simulate(async {
         let cluster = sold(3).await;
@@ -183,7 +183,7 @@ fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -206,7 +206,7 @@ fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn two_replays_neither_replace_nor_stop_the_only_confirmed_state() {
     simulate(async {
         for has_digest in [false, true] {

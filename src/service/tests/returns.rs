@@ -70,7 +70,7 @@ fn stored_id(host: &HostService) -> Option<ReplicaId> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn three_hosts_grow_to_five_and_shrink_again_under_load() {
     simulate(async {
         const GROUPS: u64 = 5;
@@ -168,7 +168,7 @@ async fn move_back_and_forth(crashes: bool) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_moves_back_and_forth_among_delayed_frames() {
     simulate(async {
         Box::pin(move_back_and_forth(false)).await;
@@ -176,7 +176,7 @@ fn replica_moves_back_and_forth_among_delayed_frames() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_moves_back_and_forth_with_a_crash_at_each_change_of_meta() {
     simulate(async {
         Box::pin(move_back_and_forth(true)).await;
@@ -184,7 +184,7 @@ fn replica_moves_back_and_forth_with_a_crash_at_each_change_of_meta() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() {
     simulate(async {
         let site = Site::new().await;

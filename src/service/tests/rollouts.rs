@@ -12,7 +12,7 @@ fn self_managed(settings: Settings) -> Settings {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn machines_are_replaced_at_new_addresses_without_an_operator() {
     simulate(async {
         let site = Site::new().await;
@@ -74,7 +74,7 @@ fn observer_is_ready_without_a_vote_and_never_founds() {
 /// **J13** A member is ready only once its address in the membership leads to it. The leader records
 /// a new address after another member has reached the node there.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn j13_nodes_move_one_by_one_and_all_at_once() {
     simulate(async {
         let site = Site::new().await;

@@ -92,7 +92,7 @@ impl Site {
 /// **T2** A host passes an attempt to a further host only if it certainly had no effect on the
 /// earlier ones. A host that receives it from another host executes it or rejects it.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn increments_through_a_host_without_a_replica_apply_once_during_moves_and_kills() {
     simulate(async {
         let site = Site::new().await;

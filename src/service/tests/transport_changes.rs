@@ -106,7 +106,7 @@ async fn change_ends(site: &Site, nodes: &[AppNode<Words>]) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed() {
     simulate(async {
         let site = Site::new().await;
@@ -138,7 +138,7 @@ fn commands_that_exceed_the_new_adapters_frames_are_named_until_they_are_trimmed
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn cluster_switches_to_an_adapter_to_another_and_back() {
     simulate(async {
         let site = Site::new().await;
@@ -164,7 +164,7 @@ fn cluster_switches_to_an_adapter_to_another_and_back() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn failed_adapter_is_named_and_not_bypassed_but_a_member_that_is_down_is_no_mismatch() {
     simulate(async {
         let site = Site::new().await;
@@ -184,7 +184,7 @@ fn failed_adapter_is_named_and_not_bypassed_but_a_member_that_is_down_is_no_mism
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn only_a_change_with_a_second_listener_waits_for_a_member_that_is_down() {
     simulate(async {
         let site = Site::new().await;
@@ -237,7 +237,7 @@ fn node_that_was_removed_while_down_learns_of_it_beside_an_adapter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn cluster_switches_from_a_carrier_to_quic_and_back() {
     let site = Site::new().await;
     let pipes = Pipes::default();

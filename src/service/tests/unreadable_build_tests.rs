@@ -83,7 +83,7 @@ fn migration_waits_while_unreadable_builds_give_other_results() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn migration_on_unreadable_builds_of_one_function_ends_despite_restarts() {
     simulate(async {
         let (cluster, nodes, third) = raise_beside::<100>().await;

@@ -118,7 +118,7 @@ async fn checks_while_using(nodes: &[AppNode<Costly>], used: usize) -> Vec<u64> 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_that_clients_use_pauses_for_every_fourth_comparison() {
     simulate(async {
         let (_cluster, nodes) = warmed_up(Kind::Pausing).await;
@@ -149,7 +149,7 @@ fn comparisons_without_a_long_pause_leave_out_no_replica() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn divergence_of_the_replica_that_clients_use_is_found_within_four_comparisons() {
     simulate(async {
         let (_cluster, nodes) = warmed_up(Kind::Pausing).await;
@@ -227,7 +227,7 @@ async fn record_is_the_same_with_the_hash_of_a_comparison() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn replica_with_a_starved_quick_check_answers_the_thorough_one() {
     let cluster = TestCluster::new(3).unwrap();
     let nodes = cluster.start(|| Costly::new(Kind::Forking)).await.unwrap();

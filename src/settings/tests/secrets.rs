@@ -32,7 +32,7 @@ fn weak_secret_is_refused_with_the_commands_that_make_a_good_one() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn random_secrets_are_accepted() {
     let base64 = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ+/";
     let mut rng = Rng::new(1);

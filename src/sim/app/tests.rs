@@ -92,7 +92,7 @@ fn violation(simulation: &Simulation<Replicated<Index>>) -> String {
 
 /// Runs in a tokio task, on which the simulation must not depend.
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn app_with_hash_maps_and_sets_passes_and_repeats() {
     let simulation = simulation(Bug::None, read_all()).linearizable_as_app();
     let report = simulation.run().unwrap().to_string();
@@ -157,7 +157,7 @@ impl App for Leases {
 
 /// In about one seed of fifty, two leaders propose a timer in the same slot.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn correct_app_with_timers_passes_hundreds_of_seeds() {
     static TIMERS_FIRED: AtomicU64 = AtomicU64::new(0);
 

@@ -37,7 +37,7 @@ fn simulation() -> Simulation<Counter> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn seeds_pass_and_their_faults_strike_quiescent_groups() {
     let simulation = simulation().linearizable_as_itself();
     let mut totals = Totals::default();

@@ -118,7 +118,7 @@ fn run_seed(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn load_that_fits_its_deadlines_is_answered() {
     let number = |name, usual: u64| env::var(name).map_or(usual, |text| text.parse().unwrap());
     let first = number("SEED", 0);

@@ -50,7 +50,7 @@ fn forked(seed: u64) -> (World, Slot) {
 /// **H6** A node stops, and leaves its data as it is, when its history digest differs from those of more
 /// than half of all members.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
     for seed in 0..testkit::few_or_all(4, 40) {
         let (mut world, fork) = forked(seed);

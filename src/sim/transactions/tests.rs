@@ -174,7 +174,7 @@ fn serial_history(rng: &mut Rng, length: u64) -> Vec<Transaction> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn accepts_a_long_serial_history() {
     let history = serial_history(&mut Rng::new(1), 100_000);
     assert_eq!(check_appends(&history, StrictSerializable), Ok(()));

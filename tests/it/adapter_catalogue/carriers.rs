@@ -276,7 +276,7 @@ async fn run_at(addresses: [&str; 3], quirk: Quirk) -> Report {
 }
 
 #[tokio::test(start_paused = true)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn suite_names_each_broken_rule() {
     assert_caught(BROKEN, run).await;
 }

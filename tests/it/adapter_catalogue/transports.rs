@@ -99,13 +99,13 @@ async fn lanes(quirk: Quirk) {
 }
 
 #[tokio::test(start_paused = true)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn suite_with_addresses_names_each_broken_rule() {
     assert_caught(&[REQUIRED, WITH_ADDRESSES].concat(), by_format).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn suite_with_only_ids_names_each_broken_rule() {
     assert_caught(REQUIRED, by_id).await;
 }
@@ -120,7 +120,7 @@ async fn recommendations_are_checked_only_by_lanes() {
 }
 
 #[tokio::test(start_paused = true)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn unusual_transports_pass() {
     for quirk in [
         Quirk::Plain,

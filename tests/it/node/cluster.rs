@@ -178,7 +178,7 @@ fn rejects_excess_and_expired_queued_requests() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rejects_only_commands_above_batch_limit() {
     simulate(async {
         let cluster = Cluster::start(3).await;

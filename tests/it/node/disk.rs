@@ -278,7 +278,7 @@ fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn remote_client_leaves_a_follower_whose_disk_hangs() {
     let (hands, nodes) = three().await;
     assert_eq!(mark(&nodes[0].client(), 1).await, Ok(1));

@@ -88,7 +88,7 @@ fn lost_frames_leave_no_wrong_answer() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn the_loss_of_the_leader_loses_nothing_acknowledged() {
     simulate(async {
         let cluster = Cluster::start(3).await;

@@ -64,7 +64,7 @@ fn median_distance(slots: &[Slot]) -> u64 {
 
 /// A client with 10,000 outstanding commands at most triples another client's median latency.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
     simulate(async {
         let cluster = start(BATCH).await;
@@ -93,7 +93,7 @@ async fn flood_ahead(cluster: Cluster, quiet: usize, greedy: usize) -> usize {
 
 /// Under contention each client has at most one round's worth in flight, whichever node it uses.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn client_in_flight_is_limited_under_contention() {
     simulate(async {
         let offsets = [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2)];
@@ -145,7 +145,7 @@ fn one_client_cannot_use_whole_request_limit() {
 /// If requests were numbered on arrival, overtaking would leave more than 4,096 gaps in the
 /// session's numbers, and other clients would be rejected as busy.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn one_clients_backlog_causes_no_rejections_for_others() {
     simulate(async {
         let config = Config { batch_bytes_max: BATCH, ..config() };

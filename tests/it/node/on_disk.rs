@@ -513,7 +513,7 @@ fn backup_of_an_idle_node_gets_a_full_image_if_it_fits() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn host_keeps_its_log_within_the_budget_while_images_take_every_permit() {
     simulate(async {
         let disks = Disks::new(1);

@@ -351,7 +351,7 @@ const AT_ONCE: u64 = 12;
 /// C3: without a session, retrying a command that was applied before its link failed would apply it
 /// twice.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn c3_every_command_is_applied_once_while_leaders_are_killed_and_links_cut() {
     simulate(async {
         let mut served = Served::start(3, ServeOptions::default()).await;

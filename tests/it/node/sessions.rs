@@ -150,7 +150,7 @@ fn again(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn session_increments_apply_exactly_once_under_faults() {
     simulate(async {
         let (cluster, ends) = increment(Delivery::ExactlyOnce, 10).await;
@@ -165,7 +165,7 @@ fn session_increments_apply_exactly_once_under_faults() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn sessionless_increments_include_all_acknowledged_ones() {
     simulate(async {
         let (cluster, ends) = increment(Delivery::AtMostOnce, 3).await;

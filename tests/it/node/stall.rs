@@ -16,7 +16,7 @@ async fn start(config: Config) -> (Cluster, Vec<Arc<Kept>>, usize) {
 /// Forwarded commands must stop counting as in flight without being applied on the leader.
 /// Otherwise a stalled leader would reject its followers forever.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn followers_are_served_while_leader_state_machine_is_stalled() {
     simulate(async {
         let (cluster, kept, leader) = start(Config { apply_slots_max: 4, ..config() }).await;

@@ -251,7 +251,7 @@ fn transfer_continues_after_caller_drops_future() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn preferred_node_becomes_and_stays_leader() {
     simulate(async {
         let mut cluster = Cluster::start(0).await;

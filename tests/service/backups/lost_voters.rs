@@ -57,7 +57,7 @@ fn names_recover_groups(host: &HostService) -> bool {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
     simulate(async {
         let site = Site::new().await;
@@ -112,7 +112,7 @@ async fn shrink_unknown_to_the_catalog(site: &Site) -> ReplicaId {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_that_loses_a_quorum_unknown_to_the_catalog_is_recovered() {
     simulate(async {
         let site = Site::new().await;

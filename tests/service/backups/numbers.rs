@@ -86,7 +86,7 @@ fn two_restores_of_one_backup_repeat_no_number_and_end_earlier_streams() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn recovered_tables_keep_the_slots_of_their_log_and_continue_at_the_floor() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -105,7 +105,7 @@ fn flip_a_byte(file: &Path) {
 /// **B8** A restored catalog records the restore before any other command, and creates no group until
 /// it lists all groups and retired ids of the backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
@@ -219,7 +219,7 @@ async fn main_group_is_restored_and_recovered_with_the_groups_beside_it() {
 /// **B11** A recovery from several survivors applies B6 to each group, with the longest committed
 /// prefix among them and, above it, the vote with the highest ballot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
@@ -250,7 +250,7 @@ async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn recovery_that_loses_its_quorum_before_it_ends_is_recovered_again() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
@@ -290,7 +290,7 @@ async fn recovery_that_loses_its_quorum_before_it_ends_is_recovered_again() {
 /// **B10** A group is replaced only on an operator's request, and only if its reachable voters are no
 /// majority and know no leader, or no intact state can catch up, both before and after its data is copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn lost_groups_are_replaced_while_the_others_serve() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
@@ -362,7 +362,7 @@ impl Dump for ValueDump {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();

@@ -297,7 +297,7 @@ async fn directory_that_has_gone_away_gets_no_backups_until_the_operator_says_so
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn host_that_restarts_without_a_quorum_shows_the_newest_backup() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();

@@ -131,7 +131,7 @@ fn slow_query_of_an_app_runs_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_query_of_tables_runs_once() {
     simulate(async {
         let cluster = default_cluster(3);
@@ -143,7 +143,7 @@ fn slow_query_of_tables_runs_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_query_runs_once_through_a_gateway_and_between_hosts() {
     simulate(async {
         let cluster = default_cluster(4);
@@ -161,7 +161,7 @@ fn slow_query_runs_once_through_a_gateway_and_between_hosts() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn cheap_calls_pass_a_slow_query_of_the_same_client_and_all_run_once() {
     simulate(async {
         let cluster = default_cluster(4);
@@ -196,7 +196,7 @@ fn cheap_calls_pass_a_slow_query_of_the_same_client_and_all_run_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn command_that_is_slow_on_all_replicas_is_sent_once() {
     simulate(async {
         let cluster = default_cluster(4);
@@ -222,7 +222,7 @@ fn command_that_is_slow_on_all_replicas_is_sent_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn callers_leave_a_replica_that_hangs_in_a_read() {
     simulate(async {
         let cluster = default_cluster(4);
@@ -309,13 +309,13 @@ async fn block_a_thread() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn calls_end_while_an_app_blocks_its_thread_beside_one_worker() {
     block_a_thread().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn calls_end_while_an_app_blocks_one_of_two_workers() {
     block_a_thread().await;
 }

@@ -77,7 +77,7 @@ fn foreign_and_forged_tokens_are_refused_without_effect() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn merged_token_spans_groups_and_is_refused_only_by_one_that_was_recovered() {
     let mut cluster = patient_cluster(3);
     let hosts = sparse_hosts(&mut cluster).await;

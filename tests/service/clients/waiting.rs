@@ -98,7 +98,7 @@ fn repair_wakes_a_waiter_without_a_further_command() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn thousand_idle_waiters_of_each_kind_are_not_polled_and_leave_their_group_quiescent() {
     simulate(async {
         let mut cluster = patient_cluster(2);

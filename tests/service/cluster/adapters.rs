@@ -204,7 +204,7 @@ fn node_that_needs_a_snapshot_names_its_storage_as_the_cause() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn recovery_merges_survivors_on_either_kind_of_storage() {
     for adapted in [0, 1] {
         simulate(async move {

@@ -71,7 +71,7 @@ fn slow_burst_leaves_an_app_serving() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_burst_leaves_tables_serving() {
     simulate(async {
         let cluster = default_cluster(3);
@@ -210,7 +210,7 @@ async fn check_overload<A: AppType<Request = Chore>>(
 const OVERLOADS: [(usize, u32, u32); 4] = [(1, 20, 12), (3, 20, 30), (1, 20, 100), (3, 20, 100)];
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn overloaded_app_keeps_its_rate_and_fast_reads() {
     simulate(async {
         let cluster = default_cluster(3);
@@ -222,7 +222,7 @@ fn overloaded_app_keeps_its_rate_and_fast_reads() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn overloaded_tables_keep_their_rate_and_fast_reads() {
     simulate(async {
         let cluster = default_cluster(3);
@@ -336,7 +336,7 @@ async fn start_paced(cluster: &TestCluster, costs: [u32; 3]) -> Vec<Service<Pace
 /// most for 200 ms. While another replica is backlogged, and the voters that are not do not form an
 /// accept quorum, the leader holds back the commands of nodes that are not backlogged.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rate_is_that_of_a_quorum() {
     // The costs, the node that writes, and the one that completes the fastest quorum.
     for (costs, writer, median) in

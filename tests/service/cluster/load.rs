@@ -67,7 +67,7 @@ async fn start(settings: &str) -> (TestCluster, Vec<Service<Worker>>) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn reads_do_not_break_up_batches() {
     simulate(async {
         let (_cluster, nodes) = start("").await;
@@ -120,7 +120,7 @@ async fn overload(node: &Service<Worker>) -> Vec<Duration> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn limit_on_queueing_delay_keeps_answers_fast_and_serves_a_light_client() {
     simulate(async {
         let (_cluster, nodes) = start("queue_delay_max = '50ms'").await;

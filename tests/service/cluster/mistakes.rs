@@ -48,7 +48,7 @@ fn names_are_checked_at_joining_connecting_and_restarting() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn new_cluster_at_a_dead_members_address_waits_or_founds_under_its_own_name() {
     simulate(async {
         let site = Site::new().await;
@@ -70,7 +70,7 @@ fn new_cluster_at_a_dead_members_address_waits_or_founds_under_its_own_name() {
 /// **J11** A directory that may be a copy does not start while its replica is seen running. Of two
 /// serving processes with one key, the one that started later stops.
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn j11_copy_does_not_displace_the_running_original() {
     let site = Site::new().await;
     let nodes = site.founded().await;

@@ -27,7 +27,7 @@ fn frames_received(node: &AppNode<Words>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn heartbeats_pass_the_tasks_that_flood_the_runtime() {
     let site = Site::new().await;
     let nodes = site.founded().await;

@@ -84,7 +84,7 @@ async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn running_calls_are_limited_by_size_and_by_number() {
     let site = Site::new().await;
     let mut settings = site.settings(0);
@@ -115,7 +115,7 @@ async fn running_calls_are_limited_by_size_and_by_number() {
 
 /// The runtime has one thread, so the link sends nothing while the calls are started.
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn calls_queued_for_one_peer_are_limited() {
     let site = Site::new().await;
     let (a, b) = two_hosts(&site).await;

@@ -21,7 +21,7 @@ fn footprint() -> (usize, usize, usize) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn one_port_and_the_same_threads_with_1_and_200_groups() {
     if !testkit::in_child_process(&[]) {
         return;

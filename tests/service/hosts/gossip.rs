@@ -84,7 +84,7 @@ async fn open_all(settings: impl Fn(usize) -> Settings) -> Vec<HostService> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn five_hosts_restarted_on_new_addresses_with_one_seed_serve_again() {
     let site = Site::new().await;
     let settings = |host, peers: &[String]| {

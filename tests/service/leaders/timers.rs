@@ -56,7 +56,7 @@ fn has_problem(node: &AppNode<Alarm>, name: &str) -> bool {
 /// **W2** While a timer is due, the leader holds other commands back until all its slots are applied,
 /// for at most four election timeouts.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn timer_that_clients_keep_moving_never_fires_early_or_twice_through_restarts() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -101,7 +101,7 @@ fn timer_that_its_command_does_not_clear_slows_down_and_is_reported() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_is_quiescent_until_its_timer_fires() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

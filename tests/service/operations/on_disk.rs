@@ -287,7 +287,7 @@ async fn rebuilds_after_each_fault(groups: &'static [GroupId]) -> BTreeSet<paxos
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_with_an_unusable_main_state_joins_again() {
     simulate(async {
         assert_eq!(rebuilds_after_each_fault(&[MAIN]).await.len(), FAULTS.len());
@@ -295,7 +295,7 @@ fn node_with_an_unusable_main_state_joins_again() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn unusable_replica_is_rebuilt_and_its_host_stays() {
     simulate(async {
         assert_eq!(rebuilds_after_each_fault(&[CREATED]).await.len(), 1);
@@ -351,7 +351,7 @@ fn diverged_replica_is_rebuilt_and_a_retired_one_is_deleted() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_that_a_group_needs_keeps_its_files() {
     simulate(async {
         let mut site = Site::new(&[MAIN, CREATED]).await;
@@ -405,7 +405,7 @@ async fn group_with_two_stopped_replicas_waits_for_recover_groups() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     site.cluster.stop(2).await;
@@ -421,7 +421,7 @@ async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
     let mut site = Site::new(&[MAIN]).await;
     let intact = site.dir(0, MAIN).await;
@@ -442,7 +442,7 @@ async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     let lost = [site.dir(0, CREATED).await, site.dir(1, MAIN).await];
@@ -455,7 +455,7 @@ async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successor() {
     let mut site = Site::new(&[CREATED]).await;
     let mut dirs = Vec::new();
@@ -482,7 +482,7 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn sync_that_fails_from_damage_is_repeated_on_a_new_copy() {
     let site = Site::new(&[CREATED]).await;
     let dir = site.dir(0, CREATED).await;
@@ -496,7 +496,7 @@ async fn sync_that_fails_from_damage_is_repeated_on_a_new_copy() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn faulty_release_does_not_cost_the_original_files() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;

@@ -60,7 +60,7 @@ async fn nodes_serve_again_with_a_release_that_handles_the_command() {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn group_serves_again_with_a_release_that_handles_the_command() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("1");

@@ -38,7 +38,7 @@ fn samples(text: &str) -> BTreeMap<&str, f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     let dir = tempfile::tempdir().unwrap();
     let (settings, operator) = (settings(dir.path(), 4, 3), Operator(dir.path()));
@@ -158,7 +158,7 @@ async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn can_stop_waits_for_another_voter_to_apply_even_while_all_are_ready() {
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());

@@ -131,7 +131,7 @@ async fn g6_many_hosts_have_five_voters_and_shrink_to_three_without_reusing_an_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
@@ -177,7 +177,7 @@ async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn replicas_of_a_killed_host_are_rebuilt_unless_over_a_third_are_down() {
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());

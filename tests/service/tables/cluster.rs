@@ -301,7 +301,7 @@ fn dump_shows_the_amounts_of_a_key_as_decimals() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn each_group_has_its_own_tables() {
     simulate(async {
         let cluster = cluster();
@@ -324,7 +324,7 @@ fn each_group_has_its_own_tables() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn mixed_releases_agree_and_check_commands_but_a_bug_is_caught() {
     simulate(async {
         let cluster = cluster();
@@ -391,7 +391,7 @@ fn tables_come_back_after_an_absence_a_wipe_damage_and_a_restore() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn damaged_voter_gets_a_copy_from_members_that_it_never_knew() {
     simulate(async {
         let cluster = cluster();

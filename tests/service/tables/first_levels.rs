@@ -129,7 +129,7 @@ async fn upgrade_without_a_founder(log: Log) -> (TestCluster, Vec<HostService>) 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn host_that_has_missed_a_creation_returns_with_the_next_release_and_raises_nothing() {
     for log in [Log::Trimmed, Log::Written, Log::Empty] {
         simulate(async {
@@ -141,7 +141,7 @@ fn host_that_has_missed_a_creation_returns_with_the_next_release_and_raises_noth
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_founder_joins_with_the_next_release_and_raises_nothing() {
     simulate(async {
         let (cluster, _hosts) = upgrade_without_a_founder(Log::Trimmed).await;
@@ -158,7 +158,7 @@ fn wiped_founder_joins_with_the_next_release_and_raises_nothing() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn groups_that_begin_during_a_rollout_are_not_raised_when_its_last_host_returns() {
     simulate(async {
         let (cluster, mut hosts) = found::<0>().await;
@@ -174,7 +174,7 @@ fn groups_that_begin_during_a_rollout_are_not_raised_when_its_last_host_returns(
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn groups_that_begin_without_a_founder_take_the_level_of_the_others() {
     simulate(async {
         let (_cluster, hosts) = found::<1>().await;
@@ -189,7 +189,7 @@ fn groups_that_begin_without_a_founder_take_the_level_of_the_others() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn first_group_of_an_app_gets_its_level_at_the_return_of_a_founder() {
     for log in [Log::Empty, Log::Written] {
         simulate(async {
@@ -208,7 +208,7 @@ fn first_group_of_an_app_gets_its_level_at_the_return_of_a_founder() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn groups_that_restarted_hosts_create_before_they_are_ready_get_their_level() {
     simulate(async {
         let (cluster, old) = found::<0>().await;

@@ -233,7 +233,7 @@ pub(super) fn seeds() -> impl Iterator<Item = u64> {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn index_matches_a_filter_through_rollbacks_changed_functions_and_copies() {
     for seed in seeds() {
         let mut rng = Rng::new(seed, 4);

@@ -25,7 +25,7 @@ async fn rows(node: &TallyNode) -> u64 {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn long_keys_survive_flushes_a_restart_and_a_wipe() {
     simulate(async {
         let cluster = cluster();

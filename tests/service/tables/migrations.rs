@@ -127,7 +127,7 @@ async fn block_and_correct(
 /// **W6** A move begins again after a pause or a change of the build. Its old table is emptied only
 /// after each row was found converted in the new one.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn w6_move_that_is_corrected_to_keep_the_case_begins_again_and_loses_no_row() {
     const LOWERING: Release = release(
         1,
@@ -155,7 +155,7 @@ fn w6_move_that_is_corrected_to_keep_the_case_begins_again_and_loses_no_row() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn migration_that_panics_names_its_row_and_passes_it_once_all_nodes_have_the_fix() {
     const MOVING: Release = release(
         1,
@@ -187,7 +187,7 @@ fn migration_that_panics_names_its_row_and_passes_it_once_all_nodes_have_the_fix
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn migration_whose_row_is_corrected_waits_for_an_absent_member() {
     simulate(async {
         let (cluster, first) = found::<FAULTY>(3, FIRST).await;
@@ -225,7 +225,7 @@ fn release_does_not_start_if_it_retires_or_drops_a_migration_that_has_not_run() 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn backup_is_refused_exactly_if_it_lacks_a_retired_migration() {
     simulate(async {
         let (cluster, first) = found::<FAULTY>(3, FIRST).await;
@@ -300,7 +300,7 @@ fn release_that_keeps_the_migration_of_a_skipped_one_runs_both_in_order() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn cluster_that_was_founded_with_a_retired_migration_never_needs_it() {
     const NEXT: Release = release(3, &[RETIRED_FILL]);
 

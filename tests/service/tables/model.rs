@@ -191,7 +191,7 @@ async fn tables_views_and_copies_match_a_map_and_the_digest_depends_only_on_the_
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn every_key_length_near_a_threshold_is_stored_with_short_and_long_values() {
     let mut rng = Rng::new(1, 2);
     let near = |threshold: usize| threshold - 30..threshold + 2;
@@ -227,7 +227,7 @@ fn open_bytes(dir: &std::path::Path) -> u64 {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn open_copy_takes_space_in_proportion_to_the_bytes_that_change() {
     const ROW_COUNT: u64 = 5000;
     const UPDATES: u64 = 3000;

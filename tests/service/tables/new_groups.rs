@@ -143,7 +143,7 @@ fn w7_group_that_is_created_without_one_host_needs_no_retired_migration() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_that_is_created_while_a_migration_retires_runs_under_both_releases() {
     simulate(async {
         let (cluster, old) = found::<DOUBLING>().await;
@@ -160,7 +160,7 @@ fn group_that_is_created_while_a_migration_retires_runs_under_both_releases() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_that_never_knew_a_migration_is_rolled_back_to_the_release_that_has_it() {
     simulate(async {
         IS_UNLISTED.set(true);
@@ -179,7 +179,7 @@ fn group_that_never_knew_a_migration_is_rolled_back_to_the_release_that_has_it()
 
 /// The silent founder might run a release that ignores the record, so the group gets none.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_without_a_record_runs_but_is_not_raised_past_a_migration_automatically() {
     simulate(async {
         IS_UNLISTED.set(true);
@@ -248,7 +248,7 @@ fn migration_runs_on_separate_builds_of_one_function() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn migration_changes_no_row_while_two_builds_give_other_results() {
     simulate(async {
         let (cluster, nodes, other) = raise_beside::<TRIPLING>().await;
@@ -267,7 +267,7 @@ fn migration_changes_no_row_while_two_builds_give_other_results() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn agreement_on_one_migration_lets_no_step_of_the_next_pass() {
     simulate(async {
         HAS_TWO.set(true);

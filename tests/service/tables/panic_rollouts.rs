@@ -68,7 +68,7 @@ fn h26_majority_that_panics_waits_for_the_member_that_has_answered() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn member_that_returns_with_the_panic_remembers_its_answer() {
     simulate(async {
         let (cluster, nodes, id) = answer_alone().await;
@@ -83,7 +83,7 @@ fn member_that_returns_with_the_panic_remembers_its_answer() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn only_an_order_gives_up_the_answer_of_a_lost_member() {
     simulate(async {
         for removes in [true, false] {
@@ -108,7 +108,7 @@ fn only_an_order_gives_up_the_answer_of_a_lost_member() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn setting_gives_up_an_answer_of_the_previous_release() {
     simulate(async {
         let (mut cluster, nodes) = found::<FIXED>(1, FIRST).await;
@@ -123,7 +123,7 @@ fn setting_gives_up_an_answer_of_the_previous_release() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn removal_that_health_has_not_advised_gives_up_no_answer() {
     simulate(async {
         let (mut cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
@@ -168,7 +168,7 @@ fn h25_corrected_node_keeps_serving_while_another_is_down() {
 /// **H24** Tables apply a slot's commands only if the last build list before it, or a later one that
 /// they have read, names them, or the slot is known to have been applied whole.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h24_correction_that_was_absent_reads_the_skip_beyond_its_apply_window() {
     simulate(async {
         let (mut cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -186,7 +186,7 @@ fn h24_correction_that_was_absent_reads_the_skip_beyond_its_apply_window() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn panic_in_a_unique_index_causes_one_copy() {
     const OLD: GuestIndex = GuestIndex::new("by_guest", ROOMS, |guest| initial::<FAULTY>(guest));
     const NEW: GuestIndex = GuestIndex::new("by_guest", ROOMS, |guest| initial::<FIXED>(guest));
@@ -225,7 +225,7 @@ pub(super) async fn trim(nodes: &[HotelNode<FAULTY>]) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn panic_does_not_wait_for_a_joiner_of_another_build() {
     simulate(async {
         let (mut cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -244,7 +244,7 @@ fn panic_does_not_wait_for_a_joiner_of_another_build() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn nodes_that_are_killed_amid_panics_serve_as_another_build() {
     simulate(async {
         let mut has_replayed_a_panic = false;

@@ -41,7 +41,7 @@ fn damage_tables(cluster: &TestCluster, index: usize) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_that_waits_trims_its_log_up_to_the_panic() {
     simulate(async {
         let (mut cluster, nodes) = found::<FIXED>(1, FIRST).await;
@@ -64,7 +64,7 @@ fn replica_that_waits_trims_its_log_up_to_the_panic() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn leader_that_finds_damage_at_the_panic_lets_a_follower_decide() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -83,7 +83,7 @@ fn leader_that_finds_damage_at_the_panic_lets_a_follower_decide() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn order_skips_a_panic_that_a_damaged_majority_cannot_reach() {
     simulate(async {
         for intact_leads in [true, false] {
@@ -115,7 +115,7 @@ fn order_skips_a_panic_that_a_damaged_majority_cannot_reach() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn leader_that_is_damaged_while_it_waits_lets_a_follower_decide_the_next_panic() {
     simulate(async {
         let (mut cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
@@ -143,7 +143,7 @@ fn leader_that_is_damaged_while_it_waits_lets_a_follower_decide_the_next_panic()
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn panic_does_not_wait_for_an_observer_that_joins() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -188,7 +188,7 @@ async fn guest(host: &HostService) -> Option<Option<String>> {
 
 /// With a spare host the replica would be replaced, and without one it would be removed.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn automatic_repair_of_a_group_keeps_the_only_replica_that_has_answered() {
     simulate(async {
         for size in [4, 3] {

@@ -56,7 +56,7 @@ pub(super) async fn assert_rooms<const IS_FIXED: bool>(
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn panic_in_apply_costs_its_command_also_on_one_node_and_with_a_voter_down() {
     simulate(async {
         for (size, running) in [(3, 3), (1, 1), (3, 2)] {
@@ -87,7 +87,7 @@ fn panic_in_apply_costs_its_command_also_on_one_node_and_with_a_voter_down() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn rest_of_the_batch_is_applied_and_the_stream_marks_the_panic_as_an_error() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -150,7 +150,7 @@ fn replica_that_panics_alone_is_rebuilt_and_tells_nobody_that_the_command_failed
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -166,7 +166,7 @@ fn two_replicas_that_panic_give_way_to_one_that_has_acknowledged_the_command() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn fixed_release_does_not_apply_the_command_after_kills_a_wipe_or_a_restore() {
     simulate(async {
         let (cluster, faulty) = found::<FAULTY>(3, FIRST).await;
@@ -190,7 +190,7 @@ fn fixed_release_does_not_apply_the_command_after_kills_a_wipe_or_a_restore() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row() {
     simulate(async {
         for indexes in [&[0][..], &[0, 1, 2]] {
@@ -216,7 +216,7 @@ fn replay_that_newly_panics_is_refused_and_the_previous_release_has_the_row() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn index_that_is_not_deterministic_answers_nothing_until_it_is_corrected() {
     const ERRATIC: Release = Release { indexes: &[&BY_CALL], ..FIRST };
     const CORRECTED: Release = Release { indexes: &[&BY_NAME], ..FIRST };

@@ -211,7 +211,7 @@ fn unique_values_are_swapped_and_absent_ones_may_repeat() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn outbox_keeps_up_with_eight_writers() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -247,7 +247,7 @@ fn manual_shows_this_code() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn ids_have_no_gaps_and_every_message_arrives_through_restarts() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

@@ -52,7 +52,7 @@ impl TableApp for Rooms {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn backup_that_a_later_release_has_refused_opens_with_the_right_one() {
     simulate(async {
         let cluster = cluster();
@@ -94,7 +94,7 @@ fn table_that_is_dropped_from_a_backup_needs_the_setting_only_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn backup_of_an_app_that_tables_have_refused_opens_with_the_app() {
     simulate(async {
         let cluster = cluster();

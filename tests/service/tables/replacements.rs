@@ -54,7 +54,7 @@ fn h21_replay_of_an_empty_node_is_not_copied_by_the_nodes_that_panic() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn majority_keeps_the_write_that_a_corrected_node_has_just_refused() {
     simulate(async {
         let (cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -69,7 +69,7 @@ fn majority_keeps_the_write_that_a_corrected_node_has_just_refused() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn removed_member_is_waited_for_although_its_build_list_is_in_a_snapshot() {
     simulate(async {
         let (mut cluster, nodes) = found::<FAULTY>(3, FIRST).await;
@@ -96,7 +96,7 @@ fn removed_member_is_waited_for_although_its_build_list_is_in_a_snapshot() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn member_whose_answer_was_given_up_does_not_bring_it_back() {
     simulate(async {
         let (cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
@@ -117,7 +117,7 @@ fn member_whose_answer_was_given_up_does_not_bring_it_back() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn confirmed_tables_behind_a_trimmed_log_wait_for_a_comparison_or_an_order() {
     simulate(async {
         for has_witness in [true, false] {

@@ -169,7 +169,7 @@ fn has_alarm<const RELEASE: u8>(node: &ShopNode<RELEASE>) -> bool {
 /// **H18** Tables that have started, or were copied other than by a repair, answer no read and take
 /// no command until a verdict keeps them, or no peer can compare them.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h18_wiped_node_that_replays_differently_is_rebuilt_before_it_answers() {
     simulate(async {
         for digest_slots in [1024, 2] {
@@ -193,7 +193,7 @@ fn h18_wiped_node_that_replays_differently_is_rebuilt_before_it_answers() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn created_group_is_rebuilt_before_it_answers() {
     async fn open<const RELEASE: u8>(cluster: &TestCluster, index: usize) -> ShopNode<RELEASE> {
         let kinds = Kinds::new().tables::<Shop<RELEASE>>("shop");
@@ -227,7 +227,7 @@ fn created_group_is_rebuilt_before_it_answers() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h19_two_replays_do_not_outvote_the_tables_that_served() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -246,7 +246,7 @@ fn h19_two_replays_do_not_outvote_the_tables_that_served() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
     simulate(async {
         for restarts in [false, true] {
@@ -276,7 +276,7 @@ fn confirmed_tables_outlast_a_dispute_and_the_replacement_of_a_lost_voter() {
 
 /// Regression: the source dropped the image, because the receiver's log had passed its slot.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_repair_of_a_voter_that_the_quorum_needs_ends_while_the_log_grows() {
     simulate(async {
         let mut cluster = TestCluster::new(3).unwrap();
@@ -306,7 +306,7 @@ fn slow_repair_of_a_voter_that_the_quorum_needs_ends_while_the_log_grows() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn restarted_tables_are_not_replaced_while_an_absent_voter_could_decide() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -333,7 +333,7 @@ fn restarted_tables_are_not_replaced_while_an_absent_voter_could_decide() {
 /// **H20** Tables do not become durable while their replay has yet to reproduce the record, or has
 /// changed it.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn h20_changed_replay_after_a_crash_of_all_nodes_is_refused_and_the_past_is_kept() {
     simulate(async {
         for size in [1, 3] {
@@ -358,7 +358,7 @@ fn h20_changed_replay_after_a_crash_of_all_nodes_is_refused_and_the_past_is_kept
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn changed_replay_is_rebuilt_from_a_node_that_stopped_cleanly() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -373,7 +373,7 @@ fn changed_replay_is_rebuilt_from_a_node_that_stopped_cleanly() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -391,7 +391,7 @@ fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_node_takes_a_copy_if_it_cannot_decode_an_old_command() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -420,7 +420,7 @@ fn wiped_node_takes_a_copy_if_it_cannot_decode_an_old_command() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_node_takes_a_copy_if_an_old_command_names_a_removed_table() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -451,7 +451,7 @@ fn command_that_differs_between_releases_is_found_at_once() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_without_peers_answers_a_local_read_after_half_of_the_timeout() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();

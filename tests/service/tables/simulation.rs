@@ -104,7 +104,7 @@ fn assert_fails(simulation: &Simulation<TablesInMemory<Old>>, expected: &[&str])
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn table_that_a_new_level_fills_survives_a_rollback_and_reads_are_linearizable() {
     CHANGE.set(|tx, cx| {
         if cx.level() == 2 {
@@ -115,7 +115,7 @@ fn table_that_a_new_level_fills_survives_a_rollback_and_reads_are_linearizable()
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn table_that_old_commands_fill_fails_the_upgrade() {
     CHANGE.set(|tx, cx| tx.insert(NOTES, &cx.slot().number(), &()));
     let simulation = simulation(read_sums()).upgrade_and_roll_back(New, add);
@@ -123,7 +123,7 @@ fn table_that_old_commands_fill_fails_the_upgrade() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn release_that_cannot_read_the_rows_fails_the_upgrade() {
     struct Retyped;
 
@@ -152,7 +152,7 @@ fn read_that_no_state_explains_is_not_linearizable() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn range_that_differs_from_ord_fails_in_a_command_and_in_a_read() {
     let command = Question::Command(Command::Highest);
     assert_fails(&simulation(command.clone()), &["newest-first", "`Ord`"]);

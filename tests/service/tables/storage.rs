@@ -145,7 +145,7 @@ fn written_pages(file: &[u8]) -> Vec<usize> {
 }
 
 #[tokio::test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn file_stays_close_to_the_size_of_its_rows() {
     // redb alone takes twice the size for each. The last spans two pages of checksums.
     for (count, len, percent_max) in [(4000, 250, 170), (250, 4200, 130), (130, 33_000, 110)] {

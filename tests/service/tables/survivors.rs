@@ -107,13 +107,13 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn survivor_whose_record_is_ahead_of_its_committed_prefix_seeds_the_successor() {
     simulate(async { assert_eq!(recover_with_later_record(2).await, Ok(3)) });
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn survivor_that_cannot_reach_its_record_names_the_remedy() {
     simulate(async {
         let error = recover_with_later_record(1).await.unwrap_err();

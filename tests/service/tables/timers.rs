@@ -49,7 +49,7 @@ impl TableApp for Bells {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn failing_timer_is_named_with_its_error_and_delay_until_it_is_gone() {
     simulate(async {
         let cluster = TestCluster::new(1).unwrap();

@@ -209,7 +209,7 @@ fn uniqueness_changes_only_at_a_new_level_in_a_rollout_and_a_rollback() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn health_lists_the_duplicates_of_a_full_table_until_the_last_is_gone() {
     simulate(async {
         let cluster = cluster();

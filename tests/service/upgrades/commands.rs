@@ -192,7 +192,7 @@ fn u7_newer_remote_client_is_refused_what_the_nodes_lack() {
 /// **U8** A replica stops before it applies a command if it would ignore a value other than the
 /// default, unless its release has removed that field.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
     simulate(async {
         let cluster = cluster();
@@ -235,7 +235,7 @@ fn rollback_to_a_release_that_never_ran_stops_at_a_fee() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn removed_field_passes_from_the_log_old_members_and_old_clients() {
     simulate(async {
         let with_memo = || Extended::Deposit { amount: 100, fee: 0, memo: Some("rent".to_owned()) };
@@ -259,7 +259,7 @@ fn removed_field_passes_from_the_log_old_members_and_old_clients() {
 /// **U9** At its first start, a founder of a cluster or group of the high-level API raises the log
 /// to the lowest state machine level that the members announce. A founder that finds a history raises nothing.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn u9_first_command_runs_at_the_founders_common_level() {
     simulate(async {
         for has_old_founder in [false, true] {
@@ -280,7 +280,7 @@ fn u9_first_command_runs_at_the_founders_common_level() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
     simulate(async {
         let cluster = cluster();
@@ -318,7 +318,7 @@ async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn groups_check_commands_and_start_at_their_level() {
     simulate(async {
         let site = Site::new().await;

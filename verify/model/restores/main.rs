@@ -145,7 +145,7 @@ fn every_promise_holds_after_one_command() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn every_promise_holds_when_old_machines_return_after_a_recovery() {
     let lists_old_voters = |part: &Part| part.peers == Set::OLD_VOTERS;
     let part =

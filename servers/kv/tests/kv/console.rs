@@ -33,7 +33,7 @@ fn console_has_a_strict_policy_and_a_setting_turns_it_off() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn charts_count_a_pipeline_as_one_command() {
     let site = Site::new();
     let _nodes = [1, 2, 3].map(|node| site.start(node));

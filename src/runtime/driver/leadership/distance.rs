@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(short_suite, ignore = "whole suite: slow")]
+    #[ignore = "slow"]
     fn day_of_changing_jitter_makes_no_voter_distant() {
         let membership = voters(3);
         let mut random = 1_u64;

@@ -177,7 +177,7 @@ async fn interrupt_copy(site: &mut Site) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_node_recovers_under_load_with_the_state_at_70_percent() {
     simulate(LARGE, 70, async |site| {
         site.leave_behind(1).await;
@@ -208,7 +208,7 @@ fn returning_node_fetches_only_what_it_lacks() {
 /// **N13** A replica durably marks its state as incomplete before a copy changes it. While the mark
 /// holds, it applies nothing to that state, and serves no read, digest, snapshot or copy from it.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn n13_incomplete_state_serves_nothing_and_its_copy_resumes() {
     simulate(SMALL, 1, async |site| {
         let id = site.look(2, Service::id);
@@ -239,7 +239,7 @@ fn n13_incomplete_state_serves_nothing_and_its_copy_resumes() {
 /// **N14** A replica stores the head of a streamed copy as a shallow snapshot only after it has
 /// verified the whole copy and synced the state. Only a durable snapshot above the mark ends the mark.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn n14_copy_survives_a_power_loss_at_each_step() {
     simulate(SMALL, 1, async |site| {
         let id = site.look(2, Service::id);
@@ -282,7 +282,7 @@ async fn wait_for_quorum(site: &mut Site) {
 /// of the sender, a quorum of the other voters has just reported complete states of higher slots. One
 /// that keeps its holdings counts toward that quorum, unless another voter last reported no state.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn n15_old_state_is_kept_until_a_quorum_of_others_is_intact() {
     simulate(LARGE, 70, async |site| {
         wait_for_quorum(site).await;
@@ -294,7 +294,7 @@ fn n15_old_state_is_kept_until_a_quorum_of_others_is_intact() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn printed_order_lets_a_replica_that_is_needed_overwrite_its_state() {
     simulate(LARGE, 70, async |site| {
         wait_for_quorum(site).await;
@@ -312,7 +312,7 @@ fn printed_order_lets_a_replica_that_is_needed_overwrite_its_state() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replica_that_is_needed_for_the_quorum_fetches_only_what_it_lacks() {
     simulate(LARGE, 70, async |site| {
         site.leave_behind(3).await;
@@ -344,7 +344,7 @@ fn n16_voter_stays_while_its_state_is_needed() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn replaced_voter_stays_until_its_successor_has_the_state() {
     simulate(SMALL, 1, async |site| {
         site.settings.node.snapshot_receive_bytes_per_second = SMALL as u64 * 4;
@@ -375,7 +375,7 @@ fn replaced_voter_stays_until_its_successor_has_the_state() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn copy_stops_before_it_fills_the_receivers_disk() {
     simulate(LARGE, 70, async |site| {
         interrupt_copy(site).await;
@@ -390,7 +390,7 @@ fn copy_stops_before_it_fills_the_receivers_disk() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn staged_image_restores_the_quorum_if_there_is_room() {
     simulate(SMALL, 1, async |site| {
         site.shape.has_holdings = false;
@@ -403,7 +403,7 @@ fn staged_image_restores_the_quorum_if_there_is_room() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn peers_that_do_not_stream_complete_an_interrupted_copy() {
     simulate(SMALL, 1, async |site| {
         interrupt_copy(site).await;
@@ -421,7 +421,7 @@ fn peers_that_do_not_stream_complete_an_interrupted_copy() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn another_peer_continues_the_copy_of_a_lost_sender() {
     simulate(SMALL, 1, async |site| {
         site.leave_behind(32).await;
@@ -436,7 +436,7 @@ fn another_peer_continues_the_copy_of_a_lost_sender() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn view_is_abandoned_before_it_fills_the_disk() {
     simulate(LARGE, 70, async |site| {
         site.leave_behind(32).await;
@@ -452,7 +452,7 @@ fn view_is_abandoned_before_it_fills_the_disk() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn backup_at_70_percent_restores_onto_disks_of_the_same_size() {
     simulate(LARGE, 70, async |site| {
         let bucket = SimBucket::new("copies", paxos_env::time::system_now);

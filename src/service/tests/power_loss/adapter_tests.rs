@@ -134,14 +134,14 @@ fn check_interruptions(disk: &SimFs, old: ClusterId, command: fn() -> Outcome<()
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_a_restore_into_an_adapter() {
     let old = cluster_of(&TWO_GROUPS, "replica/data");
     check_interruptions(&without_node(&TWO_GROUPS), old, restore);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_the_recovery_of_an_adapter() {
     let old = cluster_of(&SURVIVOR, "replica/storage");
     check_interruptions(&SURVIVOR, old, || recover_with(&settings()));

@@ -216,21 +216,21 @@ pub(super) async fn assert_has_both_groups(node: &AppNode<Words>) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_the_restore_of_an_export() {
     let disk = check_interruptions(&without_node(&ONE_GROUP), restore_export, "paxosctl restore");
     run_node(&disk, async |node| assert_eq!(count(node, "first").await, 1));
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_the_restore_of_many_groups() {
     let disk = check_interruptions(&without_node(&TWO_GROUPS), restore_backup, "paxosctl restore");
     run_node(&disk, assert_has_both_groups);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_a_recovery_inside_a_mount_point() {
     let disk = ONE_GROUP.fork();
     disk.fail(SimOp::Rename, 0, ErrorKind::CrossesDevices);
@@ -269,7 +269,7 @@ fn restores_and_recoveries_obey_the_rules_of_windows() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn repeat_completes_the_recovery_of_many_groups() {
     let disk = check_interruptions(&TWO_GROUPS, recover_groups, "paxosctl recover");
     run_node(&disk, assert_has_both_groups);

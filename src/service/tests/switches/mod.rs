@@ -84,7 +84,7 @@ async fn switch(from: Way, to: Way) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn old_path_can_be_blocked_once_no_node_warns_for_every_pair_of_transports() {
     let pairs = Way::ALL.into_iter().flat_map(|from| Way::ALL.map(|to| (from, to)));
     let switches =

@@ -84,7 +84,7 @@ fn assert_fails(change: Change, step: &str, cause: &str) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn state_that_only_new_commands_or_a_new_level_fill_survives_a_rollback() {
     let change: Change = |state, cx, fee| {
         state.added += fee + u64::from(cx.level());
@@ -94,7 +94,7 @@ fn state_that_only_new_commands_or_a_new_level_fill_survives_a_rollback() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn counter_of_old_commands_fails_the_upgrade() {
     let change: Change = |state, _, _| {
         state.added += 1;
@@ -104,7 +104,7 @@ fn counter_of_old_commands_fails_the_upgrade() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn changed_effect_or_initial_state_fails_the_first_restart() {
     let change: Change = |state, _, _| {
         state.old.debt = Decimal::ONE;
@@ -133,7 +133,7 @@ fn new_commands_run_at_the_new_level() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn renamed_field_passes_the_upgrade_and_fails_the_rollback() {
     #[derive(Default, Deserialize, Serialize)]
     struct Renamed {

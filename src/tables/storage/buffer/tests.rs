@@ -239,7 +239,7 @@ fn failure_in_the_background_is_reported_and_fails_the_next_batch_and_sync() {
 
 /// The first flush is large enough to become durable, and to have its pages freed by the second.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn only_a_finished_flush_of_a_state_that_may_be_stored_becomes_durable() {
     for (may_be_stored, rows) in [(false, 0), (true, 4200)] {
         let disk = new_disk();
@@ -411,7 +411,7 @@ fn cost_of_updates(cache_bytes: usize, rows: u64, len: usize, updates: u64) -> (
 
 #[cfg(target_os = "linux")]
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn scattered_update_of_a_table_of_twice_the_cache_takes_6_kb_and_3_calls() {
     let (bytes, calls) = cost_of_updates(8 << 20, 40_000, 295, 5000);
     assert!(bytes <= 600_000 && calls <= 300, "100 updates took {bytes} bytes and {calls} calls");

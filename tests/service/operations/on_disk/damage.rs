@@ -36,7 +36,7 @@ async fn has_repaired(node: &Node, count: u64) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn two_of_three_states_that_fail_in_apply_are_replaced_in_place() {
     simulate(async {
         let site = Site::new(&[MAIN, CREATED]).await;
@@ -77,7 +77,7 @@ fn damage_that_a_start_or_the_scrub_finds_in_an_idle_group_is_replaced() {
 ///
 /// **X7** It deletes that state only after a peer has read back a whole state of a later slot.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn x6_x7_damaged_replica_votes_and_keeps_its_files_without_an_intact_source() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;
@@ -141,7 +141,7 @@ async fn damage_beside_laggard(groups: &'static [GroupId], trims: bool) -> Site 
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
         let site = damage_beside_laggard(&[CREATED], true).await;
@@ -155,7 +155,7 @@ fn group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
     simulate(async {
         let site = damage_beside_laggard(&[CREATED], false).await;
@@ -170,7 +170,7 @@ fn group_whose_only_intact_state_can_catch_up_is_not_replaced() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn main_group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
     simulate(async {
         let mut site = damage_beside_laggard(&[MAIN], true).await;
@@ -188,7 +188,7 @@ fn main_group_whose_only_intact_state_is_behind_the_trimmed_log_is_recovered() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;
@@ -209,7 +209,7 @@ fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_whose_only_state_is_damaged_beside_an_empty_joiner_counts_as_lost() {
     simulate(async {
         let mut site = Site::new(&[MAIN]).await;

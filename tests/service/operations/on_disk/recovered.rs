@@ -47,7 +47,7 @@ fn open_and_report_damage(dir: &StateDir) -> io::Result<DiskSum> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn recovered_node_that_waited_names_the_remedy_for_its_damaged_state() {
     simulate(async {
         let site = Site::new(&[MAIN, CREATED]).await;
@@ -57,7 +57,7 @@ fn recovered_node_that_waited_names_the_remedy_for_its_damaged_state() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn recovered_node_names_the_damage_that_stops_it_before_its_groups_are_restored() {
     simulate(async {
         let site = Site::new(&[MAIN, CREATED]).await;

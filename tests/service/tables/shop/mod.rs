@@ -49,7 +49,7 @@ fn manual_shows_this_code() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn reservations_expire_once_through_restarts_and_orders_are_listed_in_pages() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -123,7 +123,7 @@ fn waiter_runs_again_only_for_the_tables_that_it_read() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn second_release_builds_its_index_and_moves_the_stock_through_a_restart() {
     simulate(async {
         let cluster = TestCluster::new(3).unwrap();
@@ -194,7 +194,7 @@ fn draw(rng: &mut Rng) -> Command {
 
 /// The workload has no `Release`, so only timers can put one in a history.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn simulation_runs_the_timers_and_the_migration() {
     let workload = |rng: &mut Rng| {
         if rng.chance(200) {

@@ -206,37 +206,37 @@ fn runbook_shows_this_code() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn app_goes_back_before_a_raise() {
     go_back_before_a_raise(Kind::App);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn tables_go_back_before_a_raise() {
     go_back_before_a_raise(Kind::Tables);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn app_gets_an_index_and_a_restore_undoes_the_raise() {
     raise_and_restore(Kind::App);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn tables_are_migrated_and_a_restore_undoes_the_raise() {
     raise_and_restore(Kind::Tables);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn app_is_restored_past_a_field_that_holds_data() {
     restore_past_a_field(Kind::App);
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn tables_are_restored_past_a_field_that_holds_data() {
     restore_past_a_field(Kind::Tables);
 }

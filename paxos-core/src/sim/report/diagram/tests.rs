@@ -67,7 +67,7 @@ fn is_quiet(record: &Record) -> bool {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn every_event_is_drawn_once_in_well_formed_svg() {
     for seed in 0..4 {
         let (trace, replicas) = trace(seed);

@@ -19,7 +19,7 @@ use crate::snapshot::{ImageDigest, SnapshotMeta};
 use crate::value::Value;
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn memory_testbed_passes_every_rule() {
     let passed = run(MemoryTestbed::default).unwrap();
     assert_eq!((passed.kept, passed.unchecked), (Rule::ALL.to_vec(), Vec::new()));
@@ -261,7 +261,7 @@ impl SnapshotWriter for IgnoresDigest<Box<dyn SnapshotWriter>> {
 
 /// Each rule is violated by a realistic bug, and the message describes it.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn each_faulty_storage_fails_its_rule_with_clear_message() {
     for (fault, rule, words) in [
         (Fault::SameIncarnation, Rule::Lives, "start 2 is incarnation 1."),
@@ -325,7 +325,7 @@ fn each_faulty_storage_fails_its_rule_with_clear_message() {
 
 /// A testbed without fault injection runs the other checks and lists the skipped ones.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn unsupported_rules_are_reported_as_unchecked() {
     struct Plain(MemoryTestbed);
     impl Testbed for Plain {

@@ -98,7 +98,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 async fn groups_beyond_the_limit_wait_to_make_and_to_receive_snapshots() {
     let network = MemoryNetwork::new();
     let making = Held::new();

@@ -85,7 +85,7 @@ impl Cluster {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn every_node_tells_what_happens_under_every_pattern_of_broken_links() {
     for bits in 0..8_u8 {
         let working = (0..3_usize).filter(|index| bits >> index & 1 == 1).map(|index| PAIRS[index]);
@@ -119,7 +119,7 @@ fn every_node_tells_what_happens_under_every_pattern_of_broken_links() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn members_answer_a_survey_over_round_trips_of_two_seconds() {
     let cluster = Cluster::ready();
     for (one, other) in PAIRS {

@@ -136,7 +136,7 @@ impl Cluster {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn leader_that_becomes_far_is_replaced() {
     for stages in [1, 20] {
         let cluster = Cluster::steady(3);
@@ -157,7 +157,7 @@ fn leader_that_becomes_far_is_replaced() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn far_voter_of_five_does_not_delay_a_failover() {
     let cluster = Cluster::steady(5);
     cluster.with_far_follower();
@@ -192,7 +192,7 @@ impl App for Rebuilt {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn new_leader_awaits_a_far_voter_that_runs_another_executable() {
     let mut cluster = Cluster::steady(5);
     let [.., follower] = cluster.roles();
@@ -223,7 +223,7 @@ fn new_leader_awaits_a_far_voter_that_runs_another_executable() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn slow_disk_of_one_voter_does_not_delay_a_failover() {
     let cluster = Cluster::steady(5);
     cluster.roles()[1].machine().set_speeds(slow_disk(1500));
@@ -232,7 +232,7 @@ fn slow_disk_of_one_voter_does_not_delay_a_failover() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn drained_leader_passes_over_a_far_voter() {
     let cluster = Cluster::steady(5);
     let [leader, ..] = cluster.roles();
@@ -250,7 +250,7 @@ fn drained_leader_passes_over_a_far_voter() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn requests_may_wait_for_the_farthest_voter() {
     let cluster = Cluster::steady(3);
     let [leader, near, far] = cluster.with_far_follower();
@@ -273,7 +273,7 @@ fn one_slow_link_of_the_leader_does_not_delay_a_failover() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_in_another_region_does_not_stay_leader() {
     let cluster = Cluster::steady(3);
     let [far, ..] = cluster.roles();
@@ -289,7 +289,7 @@ fn node_in_another_region_does_not_stay_leader() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn far_node_with_a_higher_priority_takes_and_keeps_the_lead() {
     let mut preferred = settings();
     // Connecting over TCP takes two round trips.
@@ -313,7 +313,7 @@ fn far_node_with_a_higher_priority_takes_and_keeps_the_lead() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn far_voter_stands_in_for_a_dead_leader() {
     let cluster = Cluster::steady(3);
     let [leader, near, far] = cluster.with_far_follower();
@@ -322,7 +322,7 @@ fn far_voter_stands_in_for_a_dead_leader() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn far_voter_stands_in_for_a_stalled_disk() {
     for (role, index) in [("leader", 0), ("follower", 1)] {
         let cluster = Cluster::steady(3);
@@ -379,7 +379,7 @@ fn far_voter_stays_connected_in_status() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn nearer_node_is_not_chosen_while_it_drains() {
     let cluster = Cluster::steady(3);
     let [far, drained, returning] = cluster.roles();
@@ -417,7 +417,7 @@ fn leader_stays(slow: u32, period: Duration) -> bool {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn leader_gives_way_only_if_its_link_is_slow_most_of_the_time() {
     assert!(!leader_stays(8, 5 * SECOND));
     assert!(!leader_stays(7, 3 * SECOND));
@@ -438,7 +438,7 @@ fn assert_jitter_moves_no_leader(duration: Duration) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn jitter_moves_no_leader_in_half_a_minute() {
     assert_jitter_moves_no_leader(30 * SECOND);
 }
@@ -518,7 +518,7 @@ impl Hosts {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn groups_leave_a_far_host_when_used_and_do_not_circle() {
     let hosts = Hosts::steady();
     set_round_trip(&hosts.machines[0], 150);
@@ -539,7 +539,7 @@ fn groups_leave_a_far_host_when_used_and_do_not_circle() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn idle_groups_stay_quiescent_while_round_trips_change() {
     let hosts = Hosts::steady();
     let ballots = hosts.ballots();

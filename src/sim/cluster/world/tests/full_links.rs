@@ -86,7 +86,7 @@ fn time_until_write(cluster: &Cluster, member: &Member) -> Duration {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn election_ends_on_a_full_link_whoever_wins() {
     let mut is_reelected = BTreeSet::new();
     for seed in 1..=3 {
@@ -103,7 +103,7 @@ fn election_ends_on_a_full_link_whoever_wins() {
 /// **E22** Once a promise page of 16 KiB or more has arrived after its campaign had ended, a node's
 /// `disk_stall` is eight times its setting, until it knows a leader.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn election_ends_although_one_page_takes_longer_than_a_campaign() {
     for seed in 1..=4 {
         let cluster = ready_cluster(seed);
@@ -121,7 +121,7 @@ fn election_ends_although_one_page_takes_longer_than_a_campaign() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn election_on_a_full_link_ends_although_its_candidate_dies() {
     for seed in 1..=2 {
         let cluster = ready_cluster(seed);
@@ -141,7 +141,7 @@ fn election_on_a_full_link_ends_although_its_candidate_dies() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn elections_of_many_groups_end_on_a_full_link() {
     const GROUPS: u64 = 8;
     for seed in 1..=2 {

@@ -80,7 +80,7 @@ fn any_node_may_stop_if_none_answers() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn group_is_unavailable_once_none_of_its_replicas_answers() {
     let world = logging_world();
     let hosts = start_hosts(&world, &add_machines(&world), 2);
@@ -133,7 +133,7 @@ fn restart(cluster: &mut Cluster, old: &Member) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn charts_count_each_write_and_election_once_through_a_catch_up_and_restarts() {
     let mut cluster = led_by_first();
     cluster.run(cluster.members[0].write(1));

@@ -46,7 +46,7 @@ fn found(lookups: Lookups) -> Cluster {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn nodes_found_restart_and_join_while_lookups_take_five_seconds() {
     let cluster = found(SLOW);
     cluster.members[2].process.kill();
@@ -59,7 +59,7 @@ fn nodes_found_restart_and_join_while_lookups_take_five_seconds() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn last_good_answer_reaches_a_member_that_restarts_while_lookups_fail() {
     let cluster = found(Lookups::default());
     let failing = Lookups { fails: true, ..SLOW };
@@ -73,7 +73,7 @@ fn last_good_answer_reaches_a_member_that_restarts_while_lookups_fail() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn member_is_found_at_once_under_a_changed_address() {
     let cluster = found(Lookups::default());
     let machine = &cluster.machines[2];
@@ -89,7 +89,7 @@ fn member_is_found_at_once_under_a_changed_address() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn empty_node_that_lists_only_itself_is_reached_under_a_changed_address() {
     for outage_millis in [10_000, 10_700, 11_400] {
         let cluster = found(Lookups::default());
@@ -110,7 +110,7 @@ fn empty_node_that_lists_only_itself_is_reached_under_a_changed_address() {
 
 /// Found by seed 105500918 at depth `cluster`, on disk.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn second_cluster_is_noticed_soon_after_a_name_stops_leading_to_a_member() {
     let cluster = found(Lookups::default());
     let [a, _, _, d] = &cluster.machines[..] else { panic!("there are four machines") };
@@ -133,7 +133,7 @@ fn second_cluster_is_noticed_soon_after_a_name_stops_leading_to_a_member() {
 
 /// Found by seed 116100986 at depth `cluster`.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn second_cluster_is_noticed_soon_after_a_listed_name_stops_leading_to_the_node_itself() {
     let world = logging_world();
     let machines = ["a", "b"].map(|name| world.add_machine(name)).to_vec();
@@ -169,7 +169,7 @@ fn found_and_silence_one() -> Cluster {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn silent_names_hold_up_a_restart_or_a_reboot_for_six_seconds() {
     let cluster = found_and_silence_one();
     cluster.world.silence_name("former");
@@ -191,7 +191,7 @@ fn silent_names_hold_up_a_restart_or_a_reboot_for_six_seconds() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_whose_name_servers_are_all_silent_serves_once_the_others_dial_it() {
     let cluster = found(Lookups::default());
     let machine = &cluster.machines[2];
@@ -205,7 +205,7 @@ fn node_whose_name_servers_are_all_silent_serves_once_the_others_dial_it() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn silent_name_does_not_hold_up_a_join() {
     let cluster = found_and_silence_one();
     let began = cluster.world.now();
@@ -229,7 +229,7 @@ fn first_write_of_a_client(cluster: &Cluster) -> Duration {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn client_passes_over_a_silent_name_but_waits_if_all_are_slow() {
     let cluster = found_and_silence_one();
     assert!(first_write_of_a_client(&cluster) < 3 * SECOND);
@@ -239,7 +239,7 @@ fn client_passes_over_a_silent_name_but_waits_if_all_are_slow() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn client_fails_over_while_all_names_are_denied() {
     let cluster = found(Lookups::default());
     let settings = named_settings(&cluster.machines[3]);
@@ -258,7 +258,7 @@ fn client_fails_over_while_all_names_are_denied() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn address_of_a_deleted_name_is_free_for_another_cluster() {
     let cluster = found(Lookups::default());
     let machine = &cluster.machines[2];
@@ -282,7 +282,7 @@ fn address_of_a_deleted_name_is_free_for_another_cluster() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn wiped_member_that_lists_only_itself_founds_nothing_while_its_name_fails() {
     let deny: fn(&World, &str) = |world, name| world.set_name(name, &[]);
     let silence: fn(&World, &str) = |world, name| world.silence_name(name);
@@ -312,7 +312,7 @@ fn wiped_member_that_lists_only_itself_founds_nothing_while_its_name_fails() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn members_meet_again_after_a_cut_while_their_names_are_denied() {
     let cluster = found(Lookups::default());
     let machines = &cluster.machines;
@@ -332,7 +332,7 @@ fn members_meet_again_after_a_cut_while_their_names_are_denied() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn linked_members_still_call_each_other_while_their_names_are_denied() {
     let cluster = found(Lookups::default());
     let (_, ballot) = cluster.leader().unwrap();

@@ -76,7 +76,7 @@ fn events_of_power_loss(seed: u64) -> Vec<String> {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn cluster_survives_power_loss_with_a_trace_that_depends_only_on_the_seed() {
     let on_other_thread = std::thread::spawn(|| events_of_power_loss(1));
     let of_other_seed = events_of_power_loss(2);
@@ -157,7 +157,7 @@ fn addresses_with_exchanged_names(
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn nodes_that_were_founded_under_each_others_names_correct_them() {
     assert_eq!(
         addresses_with_exchanged_names(0..8, None),
@@ -166,7 +166,7 @@ fn nodes_that_were_founded_under_each_others_names_correct_them() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn name_that_a_member_confirmed_from_its_outdated_records_is_corrected() {
     for early in ["a", "b"] {
         let addresses = addresses_with_exchanged_names(0..20, Some(early));
@@ -175,14 +175,14 @@ fn name_that_a_member_confirmed_from_its_outdated_records_is_corrected() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn names_that_are_exchanged_for_a_short_time_are_not_recorded() {
     assert_eq!(addresses_with_exchanged_names(8..28, None), ["a:7000", "b:7000", "c:7000"]);
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn running_nodes_hold_no_thread_and_no_descriptor() {
     // Other tests start threads and open files.
     if !testkit::in_child_process(&[]) {

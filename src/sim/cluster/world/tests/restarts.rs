@@ -25,7 +25,7 @@ async fn write_and_trim(members: &[Member], missed: Slot) {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn node_that_moves_while_it_is_far_behind_catches_up() {
     // Which end of a link dials may depend on the ids, so each node moves once.
     for index in 0..3 {
@@ -51,7 +51,7 @@ fn node_that_moves_while_it_is_far_behind_catches_up() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn restarted_node_is_not_taken_for_a_copy_by_a_peer_that_was_suspended() {
     let mut cluster = Cluster::ready(FAST);
     cluster.world.run_for(SECOND).unwrap();

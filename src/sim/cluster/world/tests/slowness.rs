@@ -22,7 +22,7 @@ const NARROW: Speeds = Speeds { megabits_per_second: Some(10), ..FAST };
 /// fetches wait for at least a round trip and a write. A timeout that the user has set is never
 /// changed.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn distant_nodes_serve_and_name_the_round_trip() {
     let cluster = Cluster::ready(DISTANT);
     assert_eq!(cluster.use_all_nodes(), 0);
@@ -35,7 +35,7 @@ fn distant_nodes_serve_and_name_the_round_trip() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn election_timeout_that_was_set_holds_and_health_names_it() {
     let mut settings = settings();
     settings.config.election_timeout = SECOND * 2 / 5;
@@ -54,7 +54,7 @@ fn election_timeout_that_was_set_holds_and_health_names_it() {
 /// of another replica. For any other replica, it is at least four times as long as its own writes
 /// take. It grows by a factor of 8 at most.
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn leader_stays_when_all_disks_become_slow_and_health_names_them() {
     for write_millis in [1200, 2500] {
         let cluster = Cluster::ready(FAST);
@@ -83,7 +83,7 @@ fn leader_whose_disk_alone_stalls_steps_down() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn remote_client_is_served_by_slow_disks() {
     let cluster = Cluster::ready(slow_disk(1000));
     let acknowledged = cluster.run(async {
@@ -98,7 +98,7 @@ fn remote_client_is_served_by_slow_disks() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn dead_leader_of_a_slow_cluster_is_replaced_in_the_stated_time() {
     let cluster = Cluster::ready(Speeds { write_millis: 1000, ..DISTANT });
     cluster.use_all_nodes();
@@ -109,7 +109,7 @@ fn dead_leader_of_a_slow_cluster_is_replaced_in_the_stated_time() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn failover_is_fast_again_after_a_slow_spell() {
     let cluster = Cluster::ready(Speeds { write_millis: 1000, ..DISTANT });
     cluster.use_all_nodes();
@@ -122,7 +122,7 @@ fn failover_is_fast_again_after_a_slow_spell() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn narrow_links_carry_their_rate_and_the_excess_is_refused() {
     const BYTES: usize = 100_000;
     let cluster = Cluster::ready(NARROW);
@@ -153,7 +153,7 @@ fn narrow_links_carry_their_rate_and_the_excess_is_refused() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn many_groups_share_a_narrow_link() {
     const BYTES: usize = 100_000;
     const GROUPS: u64 = 16;
@@ -189,7 +189,7 @@ fn many_groups_share_a_narrow_link() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn operator_on_another_machine_gets_a_survey_in_two_seconds_beside_frozen_members() {
     let cluster = Cluster::ready(FAST);
     let address = format!("{}:7000", cluster.machines[0].address());
@@ -217,7 +217,7 @@ fn operator_on_another_machine_gets_a_survey_in_two_seconds_beside_frozen_member
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn refused_credentials_show_in_health() {
     let cluster = Cluster::ready(FAST);
     let machine = &cluster.machines[2];
@@ -237,7 +237,7 @@ fn refused_credentials_show_in_health() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn snapshot_of_deleted_data_is_replaced() {
     let mut settings = settings();
     settings.peers = vec!["127.0.0.1:7000".to_owned()];

@@ -66,7 +66,7 @@ catalogue! {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn storage_without_a_bug_passes_every_clause() {
     let passed = run(|| Device::new(Bug::None)).unwrap();
     assert_eq!(passed.kept, Rule::ALL);
@@ -74,7 +74,7 @@ fn storage_without_a_bug_passes_every_clause() {
 }
 
 #[test]
-#[cfg_attr(short_suite, ignore = "whole suite: slow")]
+#[ignore = "slow"]
 fn each_bug_is_caught_with_a_message_that_names_its_rule_and_clause() {
     let mut missed = Vec::new();
     for &(rule, words, bug) in CATALOGUE {

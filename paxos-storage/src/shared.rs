@@ -1,6 +1,6 @@
 //! Shares one log among the nodes of several groups, with group commit.
 //!
-//! Works on any [`Storage`] that holds several groups. See docs/adr/0014-shared-log.md
+//! Works on any [`Storage`] that holds several groups. See docs/adr/storage.md
 //! and "Implementation Techniques for Main Memory Database Systems" (SIGMOD 1984).
 //!
 //! # Invariants

@@ -1,4 +1,4 @@
-//! The cryptography provider: ring (docs/adr/0001).
+//! The cryptography provider: ring (docs/adr/dependencies.md).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Cheap substitutes for the elliptic-curve operations of a handshake between simulated processes
-//! (docs/adr/0078). They protect nothing.
+//! (docs/adr/verification.md). They protect nothing.
 //!
 //! Certificates keep their real signatures, and a handshake with the wrong key still fails.
 

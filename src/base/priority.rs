@@ -1,4 +1,5 @@
-//! Keeps the tasks that carry heartbeats from waiting behind an application's tasks (ADR 55).
+//! Keeps the tasks that carry heartbeats from waiting behind an application's tasks
+//! (docs/adr/groups.md).
 
 #[cfg(feature = "quic")]
 pub(crate) use paxos_transport_quic::runtime::prioritized;

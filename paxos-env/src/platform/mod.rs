@@ -1,5 +1,5 @@
 //! What differs between Unix and Windows, under one set of names. Except in `sleep`,
-//! every call is real, also in a simulated process. docs/adr/0101-windows-and-macos.md
+//! every call is real, also in a simulated process. docs/adr/platforms.md
 //! gives the reasons.
 
 pub mod sleep;

@@ -1,4 +1,4 @@
-//! The rules by which Windows refuses calls that Linux allows (docs/adr/0102).
+//! The rules by which Windows refuses calls that Linux allows (docs/adr/platforms.md).
 //!
 //! Invariant: a refused call changes nothing, and no other call is affected by the rules.
 

@@ -28,7 +28,7 @@ mod tests;
 use std::process::ExitCode;
 
 /// Threads here often free memory that other threads allocated; see
-/// docs/adr/0015-kv-allocator.md.
+/// docs/adr/servers.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,7 +1,8 @@
 //! Alarms backed by system timers. An alarm never fires early.
 //!
 //! Linux uses a timerfd, because tokio's timers fire up to 2 ms late, which is a heartbeat's whole
-//! jitter budget (docs/adr/0017). Tokio's timer is the fallback on other systems and when the
+//! jitter budget (docs/adr/consensus.md). Tokio's timer is the fallback on other systems and when
+//! the
 //! process is out of file descriptors.
 
 use core::future::Future;

@@ -3,7 +3,7 @@
 //! This folder owns [`Gossip`]. It may call other hosts, and record a confirmed address in group 0.
 //!
 //! Each round is a push-pull exchange with one random peer, with a version vector as the digest. Keys
-//! and membership stay in group 0. See docs/adr/0037-gossip-and-calls.md.
+//! and membership stay in group 0. See docs/adr/groups.md.
 
 mod addresses;
 mod leaders;

@@ -5,7 +5,7 @@
 //!
 //! Group 0's members are the hosts, and its log holds the `catalog`. On each host, `replicas` creates,
 //! starts and retires the local replicas that the catalog names, and `moves` changes the members of
-//! the groups that the host leads. See docs/adr/0036-group-catalog.md.
+//! the groups that the host leads. See docs/adr/groups.md.
 
 mod admin;
 pub(super) mod any_replica;

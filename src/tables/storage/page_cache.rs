@@ -1,4 +1,4 @@
-//! Verified pages, without their trailing zeros. See ADR 98.
+//! Verified pages, without their trailing zeros. See docs/adr/tables.md.
 //!
 //! redb's own cache treats all pages alike, so scattered leaves displace the branch pages that every
 //! lookup needs. This one keeps branches first, and leaves long enough for a flush to find them.

@@ -1,7 +1,8 @@
 //! Simulated machines, processes and a network, all stepped by one thread from one seed.
 //!
 //! Each process is a paused tokio runtime. The world always runs the process that is due first,
-//! until it is idle (docs/adr/0078). Times without a type are milliseconds since the world began.
+//! until it is idle (docs/adr/verification.md). Times without a type are milliseconds since the
+//! world began.
 //!
 //! # Invariants
 //!

@@ -1,4 +1,5 @@
-//! The current state, whose older layers are written to the database while newer ones fill. See ADR 98.
+//! The current state, whose older layers are written to the database while newer ones fill. See
+//! docs/adr/tables.md.
 //!
 //! # Invariants
 //!

@@ -120,7 +120,7 @@ fn unusual_values_round_trip() {
     assert!(convert::<f64>(&-0.0).unwrap().is_sign_negative());
 }
 
-/// The reasons that ADR 27 gives for not using ciborium's deserializer.
+/// The reasons that docs/adr/requests.md gives for not using ciborium's deserializer.
 #[test]
 fn reader_is_right_where_ciborium_is_not() {
     #[derive(Debug, Deserialize, PartialEq, Serialize)]

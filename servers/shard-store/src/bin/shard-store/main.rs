@@ -30,7 +30,7 @@ use tracing::Level;
 use crate::cli::{Cli, Mode, RunOptions};
 use crate::host::Host;
 
-/// See docs/adr/0015-kv-allocator.md.
+/// See docs/adr/servers.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -22,7 +22,7 @@ use tracing::Level;
 use crate::cli::{Cli, Mode};
 use crate::open::Opened;
 
-/// See docs/adr/0015-kv-allocator.md.
+/// See docs/adr/servers.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

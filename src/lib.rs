@@ -110,22 +110,6 @@ pub use crate::types::machine::StateMachine;
 #[doc(inline)]
 pub use crate::types::request::Consistency;
 
-// The released paths of the modules.
-#[cfg(feature = "ctl")]
-#[doc(hidden)]
-pub use crate::operations::admin;
-#[doc(hidden)]
-pub use crate::{
-    low_level::{host, memory_transport as memory, node, remote},
-    operations::backup,
-    runtime::status,
-    sharding::clocks as time,
-    types::{capacity, cluster, codec, error, machine, metrics, request},
-};
-#[cfg(feature = "service")]
-#[doc(hidden)]
-pub use crate::{operations::backup_store as archive, sharding::placement};
-
 // These paths are part of the API too. Rustdoc shows the items in their modules instead.
 #[doc(hidden)]
 pub use crate::{
@@ -162,16 +146,9 @@ pub use crate::{
 #[doc(hidden)]
 pub use crate::{
     service::{
-        AppGroup, CALL_BYTES_MAX, CallError, Changes, GroupError, Health, HostClient, HostInfo,
+        CALL_BYTES_MAX, CallError, Changes, GroupError, Health, HostClient, HostInfo,
         LOAD_BYTES_MAX, Placement,
     },
     settings::{Credentials, SettingsError},
     types::codec::Cbor,
 };
-#[doc(hidden)]
-pub use paxos_core::port::Room;
-
-#[cfg(feature = "service")]
-#[doc(hidden)]
-#[allow(deprecated, reason = "released names")]
-pub use crate::service::{open_host, open_on_disk, open_with};

@@ -10,11 +10,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use futures::future::try_join_all;
 use paxos::app::Replicated;
-use paxos::codec::Encoded;
 use paxos::service::AppType;
 use paxos::sim::run_script;
 use paxos::storage::MemoryStorage;
 use paxos::tables::{AnyTable, Table, TableApp, Transaction};
+use paxos::types::codec::Encoded;
 use paxos::{
     App, Batch, Cbor, ClusterId, CommandCodec, Config, Context, Format, Group, GroupId, Membership,
     MemoryNetwork, Node, Postcard, ReplicaId, Settings, StateMachine, TestCluster, async_trait,

@@ -85,9 +85,6 @@ pub mod config;
 mod digest;
 pub mod durable;
 mod flow;
-#[doc(hidden)]
-#[deprecated(note = "renamed to `bootstrap`")]
-pub mod founding;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

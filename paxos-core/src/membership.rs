@@ -475,23 +475,3 @@ fn sort_with_rule(voters: &mut Vec<Member>, rule: QuorumRule) -> QuorumRule {
     voters.extend(sorted.into_iter().map(|(_, member)| member));
     rule.reordered(&places)
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `FormerMember`")]
-pub type Former = FormerMember;
-
-impl Membership {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `initial_digest`")]
-    pub fn foundation(&self) -> MembershipDigest {
-        self.initial_digest()
-    }
-}
-
-impl LeaseTerms {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `leader_duration`")]
-    pub const fn held(self) -> Duration {
-        self.leader_duration()
-    }
-}

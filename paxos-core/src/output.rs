@@ -143,7 +143,3 @@ pub struct Proposed {
     /// The leader's ballot.
     pub ballot: Ballot,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `StatusSummary`")]
-pub type Glance = StatusSummary;

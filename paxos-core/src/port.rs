@@ -681,6 +681,3 @@ pub trait ClientConnector: Send + Sync {
     /// Called inside the async runtime.
     fn connect(&self, to: ReplicaId) -> Connecting;
 }
-
-#[doc(hidden)]
-pub use DiskSpace as Room;

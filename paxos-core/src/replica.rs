@@ -10,7 +10,6 @@
 //! - Handling a message never fails. An invalid message only increments a counter.
 //! - Evidence that agreement is broken halts the replica.
 
-mod deprecated;
 mod election;
 mod follow;
 mod lead;
@@ -689,7 +688,3 @@ impl Replica {
         self.learner.committed().plus(self.history.window())
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ModelScope`")]
-pub type Prospect = ModelScope;

@@ -124,10 +124,6 @@ impl SnapshotMeta {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `EffectiveMembership`")]
-pub type Governs = EffectiveMembership;
-
 #[cfg(test)]
 mod tests {
     use super::*;

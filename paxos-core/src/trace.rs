@@ -384,12 +384,5 @@ impl Event {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PacketBytes`")]
-pub type Sealed = PacketBytes;
-
-#[doc(hidden)]
-pub use DisplayBody as Said;
-
 #[cfg(test)]
 mod tests;

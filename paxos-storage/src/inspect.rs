@@ -198,12 +198,6 @@ impl<F: FileSystem> Inspection<F> {
         self.meta.last
     }
 
-    /// The former name of [`Inspection::incarnation`].
-    #[deprecated(note = "renamed to `incarnation`")]
-    pub fn life(&self) -> Option<Incarnation> {
-        self.incarnation()
-    }
-
     /// Returns the peer that refused the directory and the incarnation it remembers. A refused
     /// directory can never be started again.
     pub fn refused(&self) -> Option<(ReplicaId, Incarnation)> {

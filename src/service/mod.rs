@@ -16,7 +16,6 @@
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
 
-mod aliases;
 mod backups;
 mod blocking;
 mod control;
@@ -41,11 +40,6 @@ mod survey;
 mod test_cluster;
 mod types;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "released names")]
-pub use self::aliases::{
-    open_host, open_machine, open_machine_with, open_on_disk, open_on_disk_with, open_with,
-};
 pub use self::backups::{
     Dump, DumpError, RestoreOrder, RestoreSource, SurvivingGroup, Survivors, restore,
     restore_stored,
@@ -60,7 +54,6 @@ pub use self::error::{OperationError, ServiceError};
 pub use self::gossip::HostInfo;
 pub use self::groups::{GroupError, Kinds, Placement};
 pub use self::handles::app_client::AppClient;
-pub use self::handles::app_group::AppGroup;
 pub use self::handles::app_node::AppNode;
 pub use self::handles::host_service::HostService;
 pub use self::handles::opener::Opener;

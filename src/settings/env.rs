@@ -12,7 +12,7 @@ const PREFIX: &str = "PAXOS_";
 /// Names a TOML file that is read before the other variables.
 const CONFIG: &str = "PAXOS_CONFIG";
 /// Prefixes of the variables that control this project's simulator and tests.
-const RESERVED: [&str; 4] = ["PAXOS_GOLDEN", "PAXOS_SIM_", "PAXOS_TEST_", "PAXOS_TRACE_CHILD"];
+const RESERVED: [&str; 3] = ["PAXOS_SIM_", "PAXOS_TEST_", "PAXOS_TRACE_CHILD"];
 
 /// Returns the entries of the file that `PAXOS_CONFIG` names, and those of the other variables.
 pub(super) fn entries(

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
-use paxos::codec::{Cbor, DEFAULT_NESTING_MAX};
+use paxos::types::codec::{Cbor, DEFAULT_NESTING_MAX};
 use paxos::{Bytes, CodecError, CommandCodec, Encoded};
 use paxos_core::sim::Rng;
 use serde::{Deserialize, Serialize};

@@ -129,7 +129,7 @@ fn the_seeds_are_in_the_corpora() {
     for (target, _) in targets::ALL {
         let dir = fuzz_dir().join("corpus").join(target);
         let seeds = of(target);
-        if testkit::should_regenerate("CORPUS_WRITE") {
+        if testkit::should_regenerate() {
             fs::create_dir_all(&dir).expect("the corpus can be written");
             for (name, bytes) in &seeds {
                 fs::write(dir.join(format!("seed-{name}")), bytes).expect("so can its files");

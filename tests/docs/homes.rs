@@ -14,5 +14,5 @@ fn only_page_writes_prometheus_text() {
     }
 
     let is_one_home = writers.len() == 1 && writers[0].ends_with("metrics/page.rs");
-    assert!(is_one_home, "write Prometheus text with `paxos::metrics::Page`: {writers:?}");
+    assert!(is_one_home, "write Prometheus text with `paxos::types::metrics::Page`: {writers:?}");
 }

@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::admin::{
+use paxos::operations::admin::{
     AdminError, AdminOptions, AdminServing, Answer, ChangeReport, ChangeRequest, Fault, FaultCode,
     LINE_BYTES_MAX, Request, RuleRequest, StatusReport, TransferReport,
 };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use paxos::host::{Host, HostError};
+use paxos::low_level::host::{Host, HostError};
 use paxos::storage::MemoryStorage;
 use paxos::{Config, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StopReason};
 use tokio::time::sleep;

@@ -231,11 +231,3 @@ pub struct Counters {
     /// `Accept` messages dropped for being beyond the window. The leader retransmits them.
     pub dropped_beyond_window: u64,
 }
-
-impl StatusSummary {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `leader_ballot`")]
-    pub fn reign(&self) -> Option<Ballot> {
-        self.leader_ballot()
-    }
-}

@@ -21,7 +21,6 @@
 
 mod check;
 mod cluster;
-mod deprecated;
 mod env;
 mod fault;
 pub mod linear;
@@ -38,10 +37,6 @@ pub use cluster::host::{
     StopReason,
 };
 pub use cluster::options::{Machine, Options, Workload};
-#[allow(deprecated, reason = "the former names stay exported")]
-pub use deprecated::{Act, Ambush, Birth, Moment, Tally, Weather};
-#[doc(hidden)]
-pub use deprecated::{Blow, Cue, Ending, Fact, Harm, Spot, Stimulus, Temper};
 pub use env::disk::{CrashStorage, DiskFault, FaultImpact, SimDisk};
 pub use env::kind::Kind;
 pub use env::network::{Fate, Flap, LinkQuality, Network, Rule, Shape};

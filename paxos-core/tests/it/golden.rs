@@ -60,7 +60,7 @@ pub(crate) fn stored() -> BTreeMap<String, Bytes> {
 
 #[test]
 fn encoded_samples_match_golden_bytes() {
-    if testkit::should_regenerate("GOLDEN_WRITE") {
+    if testkit::should_regenerate() {
         let mut text = String::from("# Encoded messages and values: see tests/it/golden.rs.\n");
         for (name, bytes) in encoded() {
             writeln!(text, "{name} {}", hex(&bytes)).expect("writing to a string cannot fail");

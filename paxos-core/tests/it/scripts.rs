@@ -31,7 +31,7 @@ fn difference(expected: &str, told: &str) -> String {
 
 #[test]
 fn every_script_matches_its_transcript() {
-    let write = testkit::should_regenerate("SCRIPTS");
+    let write = testkit::should_regenerate();
     let scripts = scripts();
     let mut faults = Vec::new();
     for path in &scripts {

@@ -147,7 +147,7 @@ fn athens_walk_through_in_a_log_matches_golden_transcript() {
     }
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/walkthrough-log.txt");
-    if testkit::should_regenerate("GOLDEN") {
+    if testkit::should_regenerate() {
         std::fs::write(path, &story.transcript).unwrap();
     }
     assert_eq!(story.transcript, std::fs::read_to_string(path).unwrap());

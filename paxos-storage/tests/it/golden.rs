@@ -129,7 +129,7 @@ fn a_newer_version_in_any_header_is_refused() {
 
 fn pin(file: &str, found: &str) {
     let path = format!("{GOLDEN}{file}");
-    if testkit::should_regenerate("PAXOS_GOLDEN") {
+    if testkit::should_regenerate() {
         std::fs::write(&path, found).unwrap();
     }
     let expected = std::fs::read_to_string(&path).unwrap();

@@ -52,7 +52,7 @@ fn every_core_script_matches_its_transcript_on_the_real_log() {
 
 #[test]
 fn every_disk_script_matches_its_transcript() {
-    let write = testkit::should_regenerate("SCRIPTS");
+    let write = testkit::should_regenerate();
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     assert!(!scripts.is_empty(), "no scripts found");

@@ -17,21 +17,15 @@ use super::support::{self, Host, PATIENCE, Seat, eventually, id, life, membershi
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Over {
     Quic,
-    #[cfg(feature = "tcp")]
     Tcp,
 }
 
-const ALL: &[Over] = &[
-    Over::Quic,
-    #[cfg(feature = "tcp")]
-    Over::Tcp,
-];
+const ALL: &[Over] = &[Over::Quic, Over::Tcp];
 
 impl Over {
     fn connector(self, nodes: &[Member], identity: Identity) -> Result<QuicConnector, QuicError> {
         match self {
             Self::Quic => QuicConnector::new(nodes, identity),
-            #[cfg(feature = "tcp")]
             Self::Tcp => QuicConnector::over_tcp(nodes, identity, Limits::default()),
         }
     }
@@ -64,7 +58,6 @@ impl Port {
         let options = ListenOptions::new(&format, identity, clients);
         let options = match over {
             Over::Quic => options.listen("127.0.0.1:0"),
-            #[cfg(feature = "tcp")]
             Over::Tcp => options.listen_tcp("127.0.0.1:0"),
         };
         let listener = QuicListener::new(change(options)).unwrap();
@@ -311,7 +304,6 @@ async fn a_dropped_listener_frees_its_socket() {
         assert_eq!(ended(&mut *ours).await, "the other end disconnected");
         let is_free = || match over {
             Over::Quic => std::net::UdpSocket::bind(address).is_ok(),
-            #[cfg(feature = "tcp")]
             Over::Tcp => std::net::TcpListener::bind(address).is_ok(),
         };
         eventually("a free socket", is_free).await;

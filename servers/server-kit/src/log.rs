@@ -47,9 +47,3 @@ pub fn start_with_flags(
     let level = settings.log_level.unwrap_or(default);
     Ok(log::start_filtered(level, &filter, format.unwrap_or(settings.log_format))?)
 }
-
-/// Starts the log.
-#[deprecated = "use `start_configured`"]
-pub fn start(_program: &str, variable: &str, default: Level) -> Result<(), String> {
-    start_configured(variable, default)
-}

@@ -79,18 +79,3 @@ impl Supervisor {
         Ok(())
     }
 }
-
-/// Polls `running` until it ends or the signal arrives, and then `stopping` until a further signal.
-#[deprecated = "use `Supervisor`"]
-pub async fn supervise(
-    name: &str,
-    signal: impl Future<Output = &'static str>,
-    running: impl Future,
-    stopping: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
-    tokio::select! {
-        signal = signal => say(format_args!("{name}: {signal}, stopping")),
-        _ = running => {}
-    }
-    Supervisor::new(name)?.stop(&[], stopping).await
-}

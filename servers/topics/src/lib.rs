@@ -6,7 +6,6 @@ pub mod coordinator;
 pub mod kafka;
 pub mod metadata;
 pub mod partition;
-pub mod protocol;
 pub mod records;
 pub mod server;
 pub mod timeline;

@@ -9,7 +9,6 @@ pub(crate) mod builder;
 pub(crate) mod client;
 pub(crate) mod command_stream;
 pub(crate) mod control;
-mod deprecated;
 mod incomplete;
 pub(crate) mod machine_checks;
 mod raise;

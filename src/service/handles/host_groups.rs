@@ -12,7 +12,6 @@ use crate::low_level::node::Node;
 use crate::operations::admin::{Diagnosis, LeaderContact};
 use crate::runtime::status::Leadership;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
-use crate::service::handles::app_group::AppGroup;
 use crate::service::handles::host_service::HostService;
 use crate::service::routing::{Group, GroupType, lookup};
 use crate::types::cluster::replica_ids::RETURNED_ID_MIN;
@@ -111,13 +110,14 @@ impl HostService {
     }
 
     /// Returns this host's replica of a group whose kind was registered with [`crate::Kinds::app`].
-    /// Prefer [`HostService::group`], which works on any host and while replicas move.
+    /// Its requests fail once the replica has moved away. Prefer [`HostService::group`], which works
+    /// on any host and while replicas move.
     ///
     /// # Errors
     ///
     /// As [`HostService::node`].
-    pub async fn app<A: App>(&self, group: GroupId) -> Result<AppGroup<A>, GroupError> {
-        self.node(group).await.map(|node| AppGroup::new(&self.parts.routing, node))
+    pub async fn app<A: App>(&self, group: GroupId) -> Result<Group<A>, GroupError> {
+        self.node(group).await.map(|node| Group::pinned(&self.parts.routing, node))
     }
 
     /// Returns this host's node of a group, and waits if it is still starting. It finds every group

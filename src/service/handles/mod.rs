@@ -3,7 +3,6 @@
 //! A handle passes each call to a part, and touches no file or socket itself.
 
 pub(super) mod app_client;
-pub(super) mod app_group;
 pub(super) mod app_node;
 mod host_groups;
 pub(super) mod host_service;

@@ -17,7 +17,7 @@ use crate::service::protocol::message::{self, Response, is_unknown_request};
 use crate::service::routing::connector::check_names;
 use crate::settings::Settings;
 
-/// Sends [admin requests](crate::admin::Request) to the port on which a node meets its peers.
+/// Sends [admin requests](crate::operations::admin::Request) to the port on which a node meets its peers.
 ///
 /// It needs a member's credentials. A node refuses the requests that name a file or a URL, return
 /// the application's data, or give some of it up: those need the admin socket.

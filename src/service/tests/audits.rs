@@ -366,7 +366,8 @@ fn group_of_a_host_is_repaired_and_becomes_quiescent() {
 
         replicas[1].read(corrupt).await.unwrap();
         replicas[0].execute(Command::Deposit(1)).await.unwrap();
-        let all: Vec<_> = replicas.iter().map(|replica| replica.node().shared()).collect();
+        let running: Vec<_> = replicas.iter().map(|replica| replica.node().unwrap()).collect();
+        let all: Vec<_> = running.iter().map(|node| node.shared()).collect();
         until("the repair", || all[1].metrics().states_repaired == 1).await;
         assert_eq!(replicas[1].read(Ledger::balance).await, Ok(1));
         until("the alarm", || hosts[1].prometheus().contains("divergence_alarm")).await;

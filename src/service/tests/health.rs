@@ -102,18 +102,18 @@ fn stopped_replica_makes_its_host_unready_but_a_lost_group_spares_the_others() {
         eventually("spare voters", async || a.probes().report().can_stop.then_some(())).await;
         has_gauge(&a, "paxos_catalog_groups_under_replicated", 0).await;
 
-        sum_of(&c, 1).await.node().begin_shutdown();
+        sum_of(&c, 1).await.node().unwrap().begin_shutdown();
         reports(c.probes(), "stopped", Severity::Unready).await;
         has_gauge(&a, "paxos_catalog_groups_under_replicated", 1).await;
         assert!(!a.probes().report().can_stop);
         eventually("a host to restart", async || c.probes().report().can_stop.then_some(())).await;
 
-        sum_of(&b, 1).await.node().begin_shutdown();
+        sum_of(&b, 1).await.node().unwrap().begin_shutdown();
         reports(a.probes(), "group_no_leader", Severity::Warning).await;
         reports(b.probes(), "stopped", Severity::Unready).await;
         has_gauge(&a, "paxos_catalog_groups_unavailable", 1).await;
 
-        sum_of(&a, 1).await.node().begin_shutdown();
+        sum_of(&a, 1).await.node().unwrap().begin_shutdown();
         for host in [&a, &b, &c] {
             reports(host.probes(), "stopped", Severity::Warning).await;
         }

@@ -161,7 +161,7 @@ async fn move_back_and_forth(crashes: bool) {
             let acknowledged = total(&first, 1).await;
             assert!(total(&hosts[to], 1).await >= acknowledged);
             // The next replica on this host must not find this snapshot.
-            sum_of(&hosts[to], 1).await.node().snapshot().await.unwrap();
+            sum_of(&hosts[to], 1).await.node().unwrap().snapshot().await.unwrap();
         }
     };
     under_load(&first, 1, moves).await;
@@ -198,7 +198,7 @@ fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() 
         let mut hosts = join_all((0..3).map(start)).await;
         create(&hosts[0], [1], "sum").await;
         assert_eq!(add(&hosts[2], 1, 10).await, 11);
-        sum_of(&hosts[2], 1).await.node().snapshot().await.unwrap();
+        sum_of(&hosts[2], 1).await.node().unwrap().snapshot().await.unwrap();
         hosts.push(start(3).await);
         let [third, fourth] = [2, 3].map(|host| hosts[host].id().unwrap());
 
@@ -207,8 +207,8 @@ fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() 
         // The next replica needs a snapshot.
         for host in [0, 1, 3] {
             let sum = sum_of(&hosts[host], 1).await;
-            eventually("a snapshot", async || sum.node().snapshot().await.ok()).await;
-            sum.node().trim(None).await.unwrap();
+            eventually("a snapshot", async || sum.node().unwrap().snapshot().await.ok()).await;
+            sum.node().unwrap().trim(None).await.unwrap();
         }
         settled(async || hosts[0].move_replica(group(1), fourth, third).await).await.unwrap();
         hosts[2] = start(2).await;
@@ -222,10 +222,11 @@ fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() 
         assert!(returned != third && hosts[0].host_of(returned) == third);
 
         let others = join_all(hosts[..2].iter().map(|host| sum_of(host, 1))).await;
+        let others: Vec<_> = others.iter().map(|sum| sum.node().unwrap()).collect();
         let routed = settled(async || hosts[0].group::<Counter>(group(1)).await).await.unwrap();
         eventually("the returned replica to lead", async || {
-            join_all(others.iter().map(|sum| sum.node().transfer(third))).await;
-            let ballot = others[0].node().watch().borrow().leader?;
+            join_all(others.iter().map(|node| node.transfer(third))).await;
+            let ballot = others[0].watch().borrow().leader?;
             (ballot.leader() == returned && routed.leader() == Some(third)).then_some(())
         })
         .await;

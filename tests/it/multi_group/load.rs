@@ -8,7 +8,7 @@ use futures::future::join_all;
 use paxos::core::ids::Time;
 use paxos::core::message::Body;
 use paxos::core::trace::{Event, Packet};
-use paxos::host::Host;
+use paxos::low_level::host::Host;
 use paxos::storage::{Wal, WalOptions};
 use paxos::{
     ClientError, ClusterId, Config, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::backup::{self, Backup, BackupError, BackupSource, Recovery, RecoveryError};
+use paxos::operations::backup::{self, Backup, BackupError, BackupSource, Recovery, RecoveryError};
 use paxos::storage::{MemoryStorage, Wal, WalOptions};
 use paxos::{
     Client, ClientError, ClusterId, Config, Format, GroupId, MakeSnapshotError, Membership, Node,

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use paxos::core::ids::{Incarnation, ReplicaId};
 use paxos::core::port::{Channel, CoalesceKey, Frame, Lane, Sent, Transport, TransportEvent};
-use paxos::memory::{FRAME_BYTES_MAX, LANE_FRAMES_MAX};
+use paxos::low_level::memory_transport::{FRAME_BYTES_MAX, LANE_FRAMES_MAX};
 use paxos::{MemoryFaults, MemoryNetwork, MemoryTransport};
 
 const A: ReplicaId = ReplicaId::new(1);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos::core::port::Format;
-use paxos::host::{Host, HostOptions};
+use paxos::low_level::host::{Host, HostOptions};
 use paxos::{
     Batch, ClientError, ClusterId, GroupId, Membership, MemoryNetwork, Node, NodeOptions,
     RequestNumber, SessionId, SessionRequest, Slot, SnapshotError, SnapshotStream, StartError,

@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use paxos::archive::{ArchiveError, BackupId, BackupOptions, Destination, Manifest, StoredBackup};
+use paxos::operations::backup_store::{
+    ArchiveError, BackupId, BackupOptions, Destination, Manifest, StoredBackup,
+};
 use paxos::{ClusterId, Settings};
 use testkit::{Minio, eventually};
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use paxos::GroupId;
-use paxos::admin::{Answer, ExportReport};
-use paxos::backup::Backup;
+use paxos::operations::admin::{Answer, ExportReport};
+use paxos::operations::backup::Backup;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 

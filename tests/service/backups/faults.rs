@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use paxos::archive::{
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{
     BackupOptions, BucketFault, BucketRequest, Destination, FaultEffect, SimBucket, StoredBackup,
 };
-use paxos::backup::Progress;
 use tokio::time::{Instant, sleep};
 
 use super::destinations::{id, listed, store};
@@ -117,7 +117,7 @@ async fn download_continues_from_intact_bytes_and_replaces_others() {
 
         assert_eq!(fs::read(dir.path().join("copy")).unwrap(), data);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
-        Ok::<(), paxos::archive::ArchiveError>(())
+        Ok::<(), paxos::operations::backup_store::ArchiveError>(())
     };
     download_after("copy.partial~", b"torn").await.unwrap();
     download_after("copy.partial~", &data.repeat(2)).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use paxos::archive::{
+use paxos::operations::backup_store::{
     ArchiveError, BackupId, BackupOptions, Destination, Position, StoredBackup, parse_time,
 };
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use paxos::archive::{Download, Upload};
+use paxos::operations::backup_store::{Download, Upload};
 use paxos::service::{Dump, DumpError};
 use paxos::storage::Wal;
 use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};

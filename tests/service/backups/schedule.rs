@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use paxos::archive::{
+use paxos::operations::backup_store::{
     BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, Position, SimBucket,
     StoredBackup,
 };

@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use paxos::app::Query;
-use paxos::request::SessionRequest;
 use paxos::service::{AppNode, Health, OperationError, connect};
+use paxos::types::request::SessionRequest;
 use paxos_core::ids::{ReplicaId, RequestNumber};
 use paxos_core::membership::Change;
 use serde::{Deserialize, Serialize};

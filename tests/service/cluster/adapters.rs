@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use paxos::memory::{MemoryNetwork, MemoryTransport};
+use paxos::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
 use paxos::service::{Opener, open};
 use paxos::settings::Settings;
 use paxos_core::durable::{Durable, WriteBatch};
@@ -219,7 +219,7 @@ fn recovery_merges_survivors_on_either_kind_of_storage() {
             site.wipe(2, &nodes[2]).await;
             nodes[1].shutdown().await.unwrap();
 
-            let progress = paxos::backup::Progress::default();
+            let progress = paxos::operations::backup::Progress::default();
             let own = with_adapter(0);
             let others = [site.dir(1)];
             let inspecting = paxos::service::Survivors::inspect_with(&own, &others, &progress);

@@ -72,7 +72,7 @@ async fn group_serves_again_with_a_release_that_handles_the_command() {
     let group = hosts[0].app::<Counter>(id).await.unwrap();
     let before = group.read(|sum| sum.0).await.unwrap();
     group.execute(u64::MAX).await.unwrap_err();
-    let reason = timeout(PATIENCE, group.node().stopped()).await.unwrap();
+    let reason = timeout(PATIENCE, group.node().unwrap().stopped()).await.unwrap();
     let StopReason::Apply { slot, .. } = reason else { panic!("{reason}") };
     hosts[0].shutdown().await.unwrap();
 

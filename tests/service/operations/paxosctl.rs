@@ -64,8 +64,9 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     assert_eq!(operator.json("status --group 5 .").await["nodes"][2]["status"]["group"], 5);
     assert_eq!(operator.json("status .").await["nodes"][2]["status"]["group"], 0);
     operator.prints("snapshot --group 5 1", "snapshot of").await;
-    let has_snapshot =
-        |of: &paxos::host::GroupStatus| of.node.as_ref().unwrap().snapshots.last.is_some();
+    let has_snapshot = |of: &paxos::low_level::host::GroupStatus| {
+        of.node.as_ref().unwrap().snapshots.last.is_some()
+    };
     let groups = hosts[0].host().unwrap().status().into_iter().filter(has_snapshot);
     assert_eq!(groups.map(|of| of.group.number()).collect::<Vec<_>>(), [5]);
     operator.prints("watch --changes 1 --group 4 1", "replica 2 leads").await;

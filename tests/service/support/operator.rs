@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use paxos::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
+use paxos::operations::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
 use paxos::sim::ask_node;
 use paxos::{GroupId, HostService};
 use serde_json::Value;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use paxos::app::Query;
-use paxos::backup::Backup;
+use paxos::operations::backup::Backup;
 use paxos::tables::{
     Amount, AnyTable, AppState, Table, TableApp, Tables, Transaction, View, open_tables,
 };

@@ -107,7 +107,7 @@ async fn levels(host: &HostService, [on_tables, in_memory]: [GroupId; 2]) -> [u3
     sleep(AUDIT_TIME * 3).await;
     let tables = host.node::<Tables<Marks<1>>>(on_tables).await.unwrap();
     let app = host.app::<Marks<1>>(in_memory).await.unwrap();
-    [tables.status().level.machine, app.node().status().level.machine]
+    [tables.status().level.machine, app.node().unwrap().status().level.machine]
 }
 
 /// Creates the first two groups at level 0 without the third host, and upgrades the others.
@@ -122,7 +122,7 @@ async fn upgrade_without_a_founder(log: Log) -> (TestCluster, Vec<HostService>) 
     sleep(AUDIT_TIME).await;
     for host in hosts[..2].iter().filter(|_| log == Log::Trimmed) {
         trim(&host.node::<Tables<Marks<0>>>(ON_TABLES).await.unwrap()).await;
-        trim(host.app::<Marks<0>>(IN_MEMORY).await.unwrap().node()).await;
+        trim(&host.app::<Marks<0>>(IN_MEMORY).await.unwrap().node().unwrap()).await;
     }
     upgrade_two(&cluster, &mut hosts).await;
     (cluster, hosts)

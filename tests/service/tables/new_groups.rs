@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use futures::future::join_all;
-use paxos::admin::Request;
+use paxos::operations::admin::Request;
 use paxos::sim::ask_node;
 use paxos::tables::{
     AnyTable, ForEachRow, Migration, Retired, Table, TableApp, Tables, Transaction,

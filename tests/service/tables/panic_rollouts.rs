@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
 use paxos::{Change, ClientError, ReplicaId, TestCluster};
 use testkit::{PATIENCE, until_within};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
 use paxos::tables::{Tables, open_tables};
 use paxos::{ClientError, GroupId, HostService, Kinds, Opener, Service, TestCluster};

@@ -294,7 +294,7 @@ async fn golden_file_opens_with_the_same_rows_digest_and_image() {
 
     let fresh = tempdir().unwrap();
     store(&fresh, expected()).await;
-    if testkit::should_regenerate("GOLDEN_WRITE") {
+    if testkit::should_regenerate() {
         let mut packed =
             GzEncoder::new(File::open(fresh.path().join(FILE)).unwrap(), Compression::best());
         io::copy(&mut packed, &mut File::create(&golden).unwrap()).unwrap();

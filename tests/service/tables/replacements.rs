@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use paxos::Change;
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
 use paxos_env::fs;
 use testkit::eventually;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use paxos::admin::{Answer, Request};
+use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction};
 use paxos::{

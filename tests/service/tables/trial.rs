@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use paxos::admin::{Answer, Request, TrialReport};
+use paxos::operations::admin::{Answer, Request, TrialReport};
 use paxos::sim::ask_node;
 use paxos::tables::{
     AnyIndex, AnyTable, ForEachRow, Index, Migration, MoveRows, Table, TableApp, Tables,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use paxos::app::{App, Context};
-use paxos::error::{ClientError, Rejection};
-use paxos::request::SessionRequest;
 use paxos::service::{AppNode, HostService, Kinds, Opener, ServiceError, TestCluster, connect};
 use paxos::settings::Settings;
+use paxos::types::error::{ClientError, Rejection};
+use paxos::types::request::SessionRequest;
 use paxos_core::ids::{GroupId, RequestNumber};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
@@ -332,7 +332,7 @@ fn groups_check_commands_and_start_at_their_level() {
         let canary = host::<FeeLedger>(&site, 2).await.unwrap();
         let ledger = canary.app::<FeeLedger>(GroupId::new(1)).await.unwrap();
         assert_eq!(ledger.execute(deposit(0)).await, Ok(100));
-        let own = ledger.node().status().replica.replica.number();
+        let own = ledger.node().unwrap().status().replica.replica.number();
         let others: Vec<_> = (1..=3).filter(|id| *id != own).collect();
         assert_unsupported(ledger.execute(deposit(3)).await, "`Deposit.fee`", &others);
     });

@@ -7,11 +7,9 @@ use tempfile::TempDir;
 
 use crate::programs::command;
 
-/// Returns whether a test should rewrite its expected data, because `REGENERATE` or the test's own
-/// variable `alias` is `1` or `write`.
-pub fn should_regenerate(alias: &str) -> bool {
-    let is_set = |name| matches!(env::var(name).as_deref(), Ok("1" | "write"));
-    is_set("REGENERATE") || is_set(alias)
+/// Returns whether a test should rewrite its expected data, because `REGENERATE` is `1`.
+pub fn should_regenerate() -> bool {
+    env::var_os("REGENERATE").is_some_and(|value| value == "1")
 }
 
 /// Extracts a `.tar.gz` file into a new temporary directory.

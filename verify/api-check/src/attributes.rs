@@ -42,11 +42,9 @@ fn needs_tests(condition: &Meta) -> bool {
         || !alternatives.is_empty() && alternatives.iter().all(needs_tests)
 }
 
-/// Returns whether an item is public only for the project's own crates. A hidden item that is
-/// deprecated is a released name.
+/// Returns whether an item is public only for the project's own crates.
 pub(crate) fn is_internal(attributes: &[Attribute]) -> bool {
     all_arguments(attributes, "doc").iter().any(|meta| meta.path().is_ident("hidden"))
-        && !has(attributes, "deprecated")
 }
 
 /// Returns the names of the traits that are derived.

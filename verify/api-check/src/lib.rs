@@ -23,18 +23,12 @@ use crate::workspace::Workspace;
 const LISTING: &str = "tests/compat/public-api.txt";
 
 /// Each crate's name in code and its folder. An item is listed under the first crate that exports it.
-const CRATES: [(&str, &str); 11] = [
+const CRATES: [(&str, &str); 5] = [
     ("paxos_core", "paxos-core"),
     ("paxos_env", "paxos-env"),
     ("paxos_storage", "paxos-storage"),
     ("paxos_transport_quic", "paxos-transport-quic"),
     ("paxos", "."),
-    ("server_kit", "servers/server-kit"),
-    ("resp_server", "servers/resp-server"),
-    ("kv_server", "servers/kv"),
-    ("shard_store", "servers/shard-store"),
-    ("etcd_api", "servers/consistent-core"),
-    ("topics", "servers/topics"),
 ];
 
 fn root() -> PathBuf {

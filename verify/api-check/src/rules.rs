@@ -103,7 +103,7 @@ fn compatible_changes_are_not_breaks() {
         &[("pub fn internal() {}", "fn internal() {}"), ("pub fn for_tests", "fn for_tests")],
         &[("pub const fn new", "#[doc(hidden)] pub const fn new")],
         &[("inner", "moved")],
-        &[("Plain", "Renamed"), ("/* items */", "#[deprecated] pub type Plain = Renamed;")],
+        &[("Plain", "Renamed"), ("/* items */", "pub type Plain = Renamed;")],
         &[("Closed", "Bounded"), ("/* items */", "pub use self::Bounded as Closed;")],
     ];
 

@@ -112,7 +112,7 @@ async fn call(host: &HostService, id: GroupId, key: String, call: Call) -> Optio
 
 /// Counts the groups other than the catalog.
 fn status(host: &HostService) -> String {
-    let groups = host.host().map(paxos::host::Host::status).unwrap_or_default();
+    let groups = host.host().map(paxos::low_level::host::Host::status).unwrap_or_default();
     let [mut running, mut leading, mut quiescent, mut failed] = [0; 4];
     for group in groups.iter().filter(|group| group.group != GroupId::default()) {
         let Some(node) = &group.node else { continue };

@@ -16,7 +16,7 @@ use super::rng::Rng;
 use crate::ids::{ReplicaId, Time};
 
 /// Loss, duplication and delay on a link that is not cut.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LinkQuality {
     /// Messages lost, per thousand.
     pub loss: u32,

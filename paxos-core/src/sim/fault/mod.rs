@@ -116,7 +116,7 @@ pub enum FaultAction {
 }
 
 /// A fault that waits for a [`Trigger`].
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct TriggeredFault {
     /// The replica to watch.
     pub whom: Target,

@@ -31,8 +31,6 @@ mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-#[allow(deprecated, reason = "the former name stays exported")]
-pub use super::deprecated::Life;
 pub use campaign::Witness;
 pub use event::{
     Acceptor, Ballot, Entry, Event, Incarnation, Kind, Message, Recovered, Report, Snapshot, Value,

@@ -65,7 +65,7 @@ fn golden_entries_are_unchanged() {
     }
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/ordered.hex");
-    if testkit::should_regenerate("PAXOS_GOLDEN") {
+    if testkit::should_regenerate() {
         std::fs::write(path, &text).unwrap();
     }
     assert_eq!(text, std::fs::read_to_string(path).unwrap());

@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, free_base_port, start_kv};
 #[test]
 fn times_are_utc_to_the_millisecond() {
     let pattern =
-        resp_server::console::timestamp().replace(|char: char| char.is_ascii_digit(), "0");
+        paxos::process::console::timestamp().replace(|char: char| char.is_ascii_digit(), "0");
     assert_eq!(pattern, "0000-00-00T00:00:00.000Z");
 }
 

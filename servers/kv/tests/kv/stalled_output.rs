@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::os::fd::OwnedFd;
 
-use resp_server::console::Queue;
+use paxos::process::console::Queue;
 use testkit::{Process, full_stream, wait_for};
 
 use crate::support::client::Answer;

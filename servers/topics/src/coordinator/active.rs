@@ -98,7 +98,7 @@ impl Active {
         loop {
             self.touch(group, &caller);
             self.change(group, Change::Join(join.clone())).await?;
-            match self.wait_for(group, &caller, Membership::join_response).await {
+            match self.wait_for(group, &caller, Membership::joined).await {
                 Err(ErrorCode::REBALANCE_IN_PROGRESS) => join.is_new = false,
                 outcome => return outcome,
             }

@@ -17,7 +17,6 @@ use crate::kafka::{
     DescribedGroup, DescribedMember, ErrorCode, JoinGroupMember, JoinGroupResponse,
 };
 use crate::metadata::Topics;
-use crate::protocol;
 
 /// Where a group is in the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,18 +86,7 @@ impl Membership {
     /// Returns the answer to a member's join, or `None` while it waits for the others.
     ///
     /// `REBALANCE_IN_PROGRESS` means that a further rebalance has begun, which it has yet to join.
-    pub fn joined(
-        &self,
-        caller: &Caller,
-    ) -> Result<Option<protocol::JoinGroupResponse>, ErrorCode> {
-        Ok(self.join_response(caller)?.map(Into::into))
-    }
-
-    /// Like [`Membership::joined`], with the fields of all versions.
-    pub(super) fn join_response(
-        &self,
-        caller: &Caller,
-    ) -> Result<Option<JoinGroupResponse>, ErrorCode> {
+    pub fn joined(&self, caller: &Caller) -> Result<Option<JoinGroupResponse>, ErrorCode> {
         if self.member(&caller.member_id, caller.instance_id.as_deref())?.has_joined {
             return Ok(None);
         }

@@ -124,7 +124,7 @@ pub fn request_length(prefix: i32) -> Result<usize, DecodeError> {
 }
 
 /// Decodes a request's header up to its tagged fields, and returns a reader of the rest.
-pub(crate) fn read_header(frame: Bytes) -> Result<(RequestHeader, Reader), DecodeError> {
+fn read_header(frame: Bytes) -> Result<(RequestHeader, Reader), DecodeError> {
     let mut reader = Reader::new(frame, 0);
     let header = RequestHeader {
         api_key: reader.read()?,
@@ -149,7 +149,7 @@ pub fn encode_response(header: &RequestHeader, response: &impl Wire) -> Frame {
     writer.finish()
 }
 
-pub(crate) fn write_request(header: &RequestHeader, request: &impl Wire) -> Frame {
+fn write_request(header: &RequestHeader, request: &impl Wire) -> Frame {
     let mut writer = Writer::new(header.version);
     header.api_key.write(&mut writer);
     header.version.write(&mut writer);

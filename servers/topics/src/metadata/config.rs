@@ -51,7 +51,7 @@ pub fn all_settings(replicas: usize) -> Vec<Setting> {
 }
 
 /// Returns those of [`all_settings`] that describe how a partition behaves.
-pub fn settings(replicas: usize) -> [Setting; 10] {
+fn settings(replicas: usize) -> [Setting; 10] {
     let log = LogConfig::default();
     let quorum = replicas as u64 / 2 + 1;
     let number = |name, default: u64, min, max| Setting {

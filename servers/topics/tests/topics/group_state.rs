@@ -9,7 +9,7 @@ use paxos::{App, Context};
 use topics::coordinator::Phase::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 use topics::coordinator::limits::{GROUPS_MAX, MEMBERS_MAX, STATE_BYTES_MAX};
 use topics::coordinator::*;
-use topics::protocol::{ErrorCode, JoinGroupResponse};
+use topics::kafka::{ErrorCode, JoinGroupResponse};
 use topics::timeline::{Timeline, Timelines};
 
 const PARTITION: GroupId = GroupId::new(16);

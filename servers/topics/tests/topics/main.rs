@@ -12,5 +12,4 @@ mod consumer_groups;
 mod group_state;
 mod partition;
 mod records;
-mod released_api;
 mod released_data;

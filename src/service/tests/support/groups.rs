@@ -7,7 +7,7 @@ use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
 use super::library::app::{App, Context};
-use super::library::service::{AppGroup, GroupError, HostService, Kinds, Opener};
+use super::library::service::{Group, GroupError, HostService, Kinds, Opener};
 use super::nodes::{Site, Words};
 
 /// The sum of all commands. Panics if it overflows.
@@ -65,7 +65,7 @@ pub(crate) async fn create(host: &HostService, numbers: impl IntoIterator<Item =
     try_join_all(numbers.into_iter().map(create)).await.unwrap();
 }
 
-pub(crate) async fn sum_of(host: &HostService, number: u64) -> AppGroup<Counter> {
+pub(crate) async fn sum_of(host: &HostService, number: u64) -> Group<Counter> {
     settled(async || host.app(group(number)).await).await.unwrap()
 }
 

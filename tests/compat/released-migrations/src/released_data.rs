@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use paxos::archive::{BackupOptions, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::restore_stored;
 use paxos::tables::{AnyIndex, AnyTable, Migration, Tables, Transaction, View};
 use paxos::{AppNode, Context, Secret, Settings, TableApp};

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind, Write as _};
 
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use paxos::service::{Machine, open_on_disk_with};
+use paxos::service::Machine;
 use paxos::{
-    Batch, Bytes, Group, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError,
-    SnapshotStream, StateDir, StateMachine, async_trait,
+    Batch, Bytes, Group, GroupId, Kinds, Opener, Service, ServiceError, Settings, Slot,
+    SnapshotError, SnapshotStream, StateDir, StateMachine, async_trait,
 };
 
 use crate::waiting::{PATIENCE, retry};
@@ -103,7 +103,7 @@ pub async fn open(mut settings: Settings) -> Result<Service<Journal>, ServiceErr
     settings.wal.segment_bytes = 256 << 10;
 
     let kinds = Kinds::new().on_disk("journal", |_, dir| Journal::open(dir));
-    open_on_disk_with(settings, Journal::open, kinds.machine_queries::<Journal>()).await
+    Opener::new(settings).kinds(kinds.machine_queries::<Journal>()).on_disk(Journal::open).await
 }
 
 /// Returns the main group and the created one.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use paxos::archive::{BackupOptions, Destination, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{BackupOptions, Destination, StoredBackup};
 use paxos::service::{Machine, Survivors, restore_stored};
 use paxos::{
     ClientError, Group, RequestNumber, Secret, Service, SessionId, SessionRequest, Settings,

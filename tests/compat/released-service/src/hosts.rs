@@ -1,7 +1,7 @@
-//! `open_host` and the low-level `Host`.
+//! `HostService` and the low-level `Host`.
 
 use paxos::app::Replicated;
-use paxos::host::{Host, HostError, HostOptions};
+use paxos::low_level::host::{Host, HostError, HostOptions};
 use paxos::storage::MemoryStorage;
 use paxos::{
     Bytes, Cbor, ClusterId, Format, GroupError, GroupId, HostService, Membership, MemoryNetwork,

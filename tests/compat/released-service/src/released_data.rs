@@ -82,7 +82,7 @@ async fn write_hosts_fixture() {
     for group in [MOVED, KEPT, RETIRED] {
         let voters = create(&hosts, group).await;
         let bank = retry(async || host(&hosts, voters[1]).app::<Bank>(group).await).await;
-        write_and_snapshot(bank.node()).await;
+        write_and_snapshot(&bank.node().unwrap()).await;
         bank.execute(deposit("log", group.number())).await.unwrap();
     }
 
@@ -133,7 +133,7 @@ async fn hosts_keep_their_moved_and_retired_groups() {
         let mut log = group.number();
         for voter in voters {
             let bank = retry(async || host(&hosts, voter).app::<Bank>(group).await).await;
-            deposit_once(bank.node()).await;
+            deposit_once(&bank.node().unwrap()).await;
             let expected = [("snapshot", 10), ("closed", 1), ("session", 5), ("log", log)];
             assert_eq!(bank.read(Bank::clone).await, Ok(Bank::with(&expected)));
 

@@ -4,12 +4,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use paxos::GroupId;
-use paxos::placement::{MapCommand, Plan, ShardMap, Shards, hash_slot, step};
-use paxos::sim::transactions::{Anomaly, check_bank};
-use paxos::time::{
+use paxos::sharding::clocks::{
     BoundedClock, ClockFault, ClockGuard, HybridClock, Interval, SystemClock, Timestamp,
     commit_wait,
 };
+use paxos::sharding::placement::{MapCommand, Plan, ShardMap, Shards, hash_slot, step};
+use paxos::sim::transactions::{Anomaly, check_bank};
 
 const BOUND: Duration = Duration::from_millis(1);
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use paxos::{AppNode, HostService, Secret, Settings};
+use paxos::{AppNode, HostService, Opener, Secret, Settings};
 use tokio::time::{sleep, timeout};
 
 use crate::bank::{Bank, kinds};
@@ -60,7 +60,7 @@ impl Site {
     pub async fn hosts(&self) -> Vec<HostService> {
         let mut hosts = Vec::new();
         for index in 0..self.peers.len() {
-            let opening = tokio::spawn(paxos::open_host(self.settings(index), kinds()));
+            let opening = tokio::spawn(Opener::new(self.settings(index)).kinds(kinds()).host());
             hosts.push(opening.await.unwrap().unwrap());
         }
 

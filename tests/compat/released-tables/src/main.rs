@@ -12,7 +12,6 @@ mod client;
 mod keys;
 mod server;
 mod store;
-mod surface;
 
 use std::process::ExitCode;
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use paxos::admin::{Answer, Request};
-use paxos::backup::Backup;
+use paxos::operations::admin::{Answer, Request};
+use paxos::operations::backup::Backup;
 use paxos::sim::ask_node;
 use paxos::{GroupId, ServiceError};
 use paxos_env::{fs, random};

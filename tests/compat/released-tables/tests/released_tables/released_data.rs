@@ -7,8 +7,8 @@
 use std::fs;
 use std::path::Path;
 
-use paxos::archive::{BackupOptions, StoredBackup};
-use paxos::backup::Progress;
+use paxos::operations::backup::Progress;
+use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::restore_stored;
 use tempfile::TempDir;
 

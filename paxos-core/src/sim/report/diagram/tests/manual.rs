@@ -127,7 +127,7 @@ fn diagrams_are_current() {
         assert!(!svg.contains('\u{2026}'), "{file} has a truncated label");
 
         let path = docs().join("how-it-works").join(file);
-        if testkit::should_regenerate("DIAGRAMS") {
+        if testkit::should_regenerate() {
             fs::write(&path, &svg).unwrap();
         }
         let is_current = fs::read_to_string(&path).unwrap() == svg;

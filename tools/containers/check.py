@@ -22,7 +22,7 @@ SERVERS = {
     "topics": ["kcat"],
     "consistent-core": [],
 }
-RELEASE = "366f09cf"
+RELEASE = "fa81cb45"
 
 
 def parse_options() -> argparse.Namespace:

@@ -3,6 +3,7 @@
 //! | Request | Does |
 //! |---|---|
 //! | `SET KEY VALUE`, `DEL KEY`, `INCR KEY`, `INCRBY KEY AMOUNT` | Writes, and updates the connection's session token. |
+//! | `SLOWINCR KEY` | Like `INCR`, but takes 200 ms to apply. |
 //! | `PANIC KEY` | Writes the key and panics. Releases from 0.1.6 on undo that, and earlier ones stop. |
 //! | `FAULTY KEY` | Writes the key, and panics unless the process has the variable `TABLE_STORE_CORRECTED`. |
 //! | `GET KEY`, `DBSIZE` | Reads linearizably. |
@@ -87,6 +88,7 @@ impl Client {
             ["INCRBY", _, amount] => {
                 self.write(Command::Add { key, amount: amount.parse()? }).await
             }
+            ["SLOWINCR", _] => self.write(Command::AddSlowly { key }).await,
             ["ADDSAMPLES"] => self.write(Command::AddSamples).await,
             ["PANIC", _] => self.write(Command::Panic { key }).await,
             ["FAULTY", _] => self.write(Command::Faulty { key }).await,

@@ -1,6 +1,7 @@
 //! The tables, their commands and the remote query.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use paxos::app::Query;
 use paxos::tables::{AnyTable, Table, Transaction, View};
@@ -32,6 +33,7 @@ pub enum Command {
     AddSamples,
     Panic { key: String },
     Faulty { key: String },
+    AddSlowly { key: String },
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -54,6 +56,10 @@ impl TableApp for Store {
             Command::Set { key, value } => tx.insert(VALUES, &key, &value),
             Command::Remove { key } => return Ok(Some(tx.remove(VALUES, &key).is_some().into())),
             Command::Add { key, amount } => return add(tx, key, amount).map(Some),
+            Command::AddSlowly { key } => {
+                std::thread::sleep(Duration::from_millis(200));
+                return add(tx, key, 1).map(Some);
+            }
             Command::AddSamples => {
                 for (position, sample) in samples().iter().enumerate() {
                     tx.insert(SAMPLES, sample, &position);

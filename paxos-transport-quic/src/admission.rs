@@ -3,8 +3,9 @@
 //! A client's key is valid only on client ports, never on the ports that replicas use.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use paxos_core::membership::KeyPin;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::OwnedSemaphorePermit;
@@ -70,7 +71,7 @@ impl SharedClients {
         chain: Chain<'_>,
         now: UnixTime,
     ) -> Result<(), Rejection> {
-        match &*self.0.read().expect("no holder of this lock panics") {
+        match &*self.0.read() {
             Allowed::Pinned(pins) if pins.contains(pin) => Ok(()),
             Allowed::Pinned(_) => Err(Rejection::Other(format!(
                 "its key {} is not an allowed client key",
@@ -89,7 +90,7 @@ impl SharedClients {
     }
 
     pub(crate) fn replace(&self, keys: ClientKeys) {
-        *self.0.write().expect("no holder of this lock panics") = Allowed::of(keys);
+        *self.0.write() = Allowed::of(keys);
     }
 }
 

@@ -9,8 +9,9 @@
 use core::fmt;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::membership::KeyPin;
 use rustls::RootCertStore;
@@ -98,7 +99,7 @@ impl Authority {
         let Some(replica) = self.identify(chain.0, members) else {
             return Err(Rejection::WrongName { names: names::as_written(chain.0) });
         };
-        let mut verified = self.verified.write().expect("no holder of this lock panics");
+        let mut verified = self.verified.write();
         verified.insert(*pin, chain.0.clone().into_owned());
         Ok(replica)
     }
@@ -131,7 +132,7 @@ impl Authority {
 
     /// Returns the member that this key's last verified certificate names.
     pub(crate) fn owner(&self, pin: &KeyPin, members: &Addresses) -> Option<ReplicaId> {
-        let verified = self.verified.read().expect("no holder of this lock panics");
+        let verified = self.verified.read();
         self.identify(verified.get(pin)?, members)
     }
 
@@ -150,7 +151,7 @@ impl Authority {
 
     /// Returns the members that the certificates verified so far identify.
     pub(crate) fn identified(&self, members: &Addresses) -> Vec<ReplicaId> {
-        let verified = self.verified.read().expect("no holder of this lock panics");
+        let verified = self.verified.read();
         verified.values().filter_map(|certificate| self.identify(certificate, members)).collect()
     }
 }

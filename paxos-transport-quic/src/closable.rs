@@ -15,9 +15,10 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use parking_lot::{Mutex, RwLock};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
@@ -42,20 +43,16 @@ impl Sockets {
 
     /// Leaves the sockets open until quinn drops them.
     pub(crate) fn keep_open(self) {
-        lock(&self.0.sockets).clear();
+        self.0.sockets.lock().clear();
     }
 }
 
 impl Drop for Sockets {
     fn drop(&mut self) {
-        for socket in lock(&self.0.sockets).drain(..) {
+        for socket in self.0.sockets.lock().drain(..) {
             socket.close();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug)]
@@ -80,7 +77,7 @@ impl Runtime for Tracking {
             inner: RwLock::new(Some(inner)),
             pollers: Mutex::default(),
         });
-        lock(&self.sockets).push(Arc::clone(&socket));
+        self.sockets.lock().push(Arc::clone(&socket));
         Ok(socket)
     }
 
@@ -102,13 +99,13 @@ struct Socket {
 impl Socket {
     /// Calls `call` unless the socket is closed. Closing waits for it.
     fn if_open<T>(&self, call: impl FnOnce(&Arc<dyn AsyncUdpSocket>) -> T) -> Option<T> {
-        self.inner.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(call)
+        self.inner.read().as_ref().map(call)
     }
 
     fn close(&self) {
-        *self.inner.write().unwrap_or_else(PoisonError::into_inner) = None;
-        for slot in lock(&self.pollers).drain(..).filter_map(|slot| slot.upgrade()) {
-            *lock(&slot) = None;
+        *self.inner.write() = None;
+        for slot in self.pollers.lock().drain(..).filter_map(|slot| slot.upgrade()) {
+            *slot.lock() = None;
         }
     }
 }
@@ -117,7 +114,7 @@ impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         let slot = self.if_open(|inner| {
             let slot = Arc::new(Mutex::new(Some(Arc::clone(inner).create_io_poller())));
-            let mut pollers = lock(&self.pollers);
+            let mut pollers = self.pollers.lock();
             pollers.retain(|slot| slot.strong_count() > 0);
             pollers.push(Arc::downgrade(&slot));
             slot
@@ -163,7 +160,7 @@ struct Poller {
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut slot = lock(&self.slot);
+        let mut slot = self.slot.lock();
         slot.as_mut().map_or(Poll::Ready(Ok(())), |poller| poller.as_mut().poll_writable(cx))
     }
 }
@@ -171,7 +168,7 @@ impl UdpPoller for Poller {
 impl Drop for Poller {
     /// Lets go of the real socket under the list's lock, so that a concurrent close waits for it.
     fn drop(&mut self) {
-        let _pollers = lock(&self.socket.pollers);
-        *lock(&self.slot) = None;
+        let _pollers = self.socket.pollers.lock();
+        *self.slot.lock() = None;
     }
 }

@@ -8,8 +8,9 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use paxos_core::pacing::Backoff;
 use paxos_core::port::ClientLink;
 use tokio::sync::watch;
@@ -71,10 +72,6 @@ pub(crate) struct Dialler {
     idle: Arc<Mutex<Idle>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn pause_after(failures: u32) -> Duration {
     let pause = Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(failures);
     let jitter = u32::from(paxos_env::random::next_u64() as u8);
@@ -85,7 +82,7 @@ impl Dialler {
     fn entry(&self, address: &str) -> Arc<watch::Sender<Address>> {
         let now = Instant::now();
         let address = address.to_ascii_lowercase();
-        let mut addresses = lock(&self.addresses);
+        let mut addresses = self.addresses.lock();
         if !addresses.contains_key(&address) {
             addresses.retain(|_, known| known.borrow().free_at + MEMORY > now);
         }
@@ -103,7 +100,7 @@ impl Dialler {
     }
 
     fn known(&self, address: &str) -> Option<Arc<watch::Sender<Address>>> {
-        lock(&self.addresses).get(&address.to_ascii_lowercase()).cloned()
+        self.addresses.lock().get(&address.to_ascii_lowercase()).cloned()
     }
 
     /// Runs `dial` when it is this caller's turn. Cancel safe.
@@ -152,23 +149,23 @@ impl Dialler {
 
     /// Keeps an idle connection until [`REUSE_TIME`] after its dial.
     pub(crate) fn keep(&self, address: &str, dialled: Instant, link: Box<dyn ClientLink>) {
-        lock(&self.idle).insert(address.to_owned(), (dialled, link));
+        self.idle.lock().insert(address.to_owned(), (dialled, link));
         let idle = Arc::downgrade(&self.idle);
         tokio::spawn(async move {
             sleep_until(dialled + REUSE_TIME).await;
             if let Some(idle) = idle.upgrade() {
-                lock(&idle).retain(|_, (other, _)| *other > dialled);
+                idle.lock().retain(|_, (other, _)| *other > dialled);
             }
         });
     }
 
     pub(crate) fn take(&self, address: &str) -> Option<(Instant, Box<dyn ClientLink>)> {
-        let kept = lock(&self.idle).remove(address);
+        let kept = self.idle.lock().remove(address);
         kept.filter(|(dialled, _)| dialled.elapsed() < REUSE_TIME)
     }
 
     pub(crate) fn close(&self) {
-        lock(&self.idle).clear();
+        self.idle.lock().clear();
     }
 }
 

@@ -11,8 +11,9 @@ use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Incoming;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -64,7 +65,7 @@ impl Handshakes {
     }
 
     fn taken(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.taken.lock().expect("no holder of this lock panics")
+        self.taken.lock()
     }
 
     fn half(&self) -> usize {
@@ -78,7 +79,7 @@ impl Handshakes {
 
     /// Takes a place for a new socket. If there is none, the address with the most gives up its oldest.
     pub(crate) fn silent(&self, from: SocketAddr) -> Silent {
-        let mut silent = self.silent.lock().expect("no holder of this lock panics");
+        let mut silent = self.silent.lock();
         silent.retain(|_, sockets| {
             sockets.retain(|waiting| !waiting.is_closed());
             !sockets.is_empty()

@@ -11,9 +11,10 @@
 use core::fmt;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::RwLock;
 use paxos_core::membership::KeyPin;
 use paxos_env::fs::{self, File, OpenOptions};
 use rcgen::{CertificateParams, KeyPair};
@@ -113,7 +114,8 @@ impl Identity {
         }
 
         let malformed = |source| IdentityError::Malformed { path: path.into(), source };
-        Self::parse(&pem_text::from_bytes(&bytes), malformed)
+        // Windows PowerShell writes UTF-16, which `decode` recognises by its byte order mark.
+        Self::parse(&encoding_rs::UTF_8.decode(&bytes).0, malformed)
     }
 
     /// Loads the key at `path`. If the file is missing, generates a key and writes it there durably
@@ -199,7 +201,7 @@ impl Identity {
     /// unaffected.
     pub(crate) fn replace(&self, other: &Self) {
         let proof = other.proof();
-        *self.0.write().expect("no holder of this lock panics") = proof;
+        *self.0.write() = proof;
     }
 
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
@@ -211,7 +213,7 @@ impl Identity {
     }
 
     fn proof(&self) -> KeyMaterial {
-        self.0.read().expect("no holder of this lock panics").clone()
+        self.0.read().clone()
     }
 
     fn from_key(key: KeyPair) -> Result<Self, IdentityError> {

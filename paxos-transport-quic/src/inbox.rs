@@ -9,10 +9,11 @@
 //! - The lock is taken once per batch of frames, not once per frame.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ReplicaId;
 use paxos_core::port::TransportEvent;
 use tokio::sync::Notify;
@@ -97,7 +98,7 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock()
     }
 
     fn wake(state: MutexGuard<'_, State>) {

@@ -12,10 +12,11 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
 use paxos_core::pacing::Throttle;
@@ -203,7 +204,7 @@ struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.shared.live.lock().expect("no holder of this lock panics").remove(&self.number);
+        self.shared.live.lock().remove(&self.number);
     }
 }
 
@@ -217,7 +218,7 @@ impl Shared {
     ) -> Result<Box<dyn Send + Sync>, Close> {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let entry = (client.clone(), line);
-        self.live.lock().expect("no holder of this lock panics").insert(number, entry);
+        self.live.lock().insert(number, entry);
         let listed = Registration { shared: Arc::clone(self), number };
         self.clients.recheck(client).map(|()| Box::new(listed) as _)
     }
@@ -226,7 +227,7 @@ impl Shared {
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
         let remote = bind::unmapped(remote);
         let reason = &close.text;
-        let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
+        let mut warnings = self.warnings.lock();
         let interval = self.limits.refused_interval;
         if close.is_about_certificate() && warnings.admit(paxos_env::time::now(), interval) {
             drop(warnings);
@@ -352,7 +353,7 @@ impl ListenerHandle {
         refuse_members(&self.shared.members, &clients)?;
         self.shared.clients.replace(clients);
 
-        let mut live = self.shared.live.lock().expect("no holder of this lock panics");
+        let mut live = self.shared.live.lock();
         let all = core::mem::take(&mut *live).into_iter();
         let (stay, go): (BTreeMap<_, _>, BTreeMap<_, _>) =
             all.partition(|(_, (client, _))| self.shared.clients.recheck(client).is_ok());

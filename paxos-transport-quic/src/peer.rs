@@ -10,10 +10,11 @@
 //!   loss of queued frames. Any other new connection ends the link and starts a new one.
 
 use core::time::Duration;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::KeyPin;
 use paxos_core::port::{Lane, TransportEvent};
@@ -136,11 +137,11 @@ impl Peer {
     }
 
     pub(crate) fn queue(&self, lane: Lane) -> MutexGuard<'_, LaneQueue> {
-        self.queues[lane_index(lane)].lock().expect("no holder of this lock panics")
+        self.queues[lane_index(lane)].lock()
     }
 
     pub(crate) fn link(&self) -> MutexGuard<'_, Option<Link>> {
-        self.link.lock().expect("no holder of this lock panics")
+        self.link.lock()
     }
 
     pub(crate) fn frame_max(&self) -> usize {

@@ -50,14 +50,3 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
         found.map(|block| block.decode().map(CertificateDer::from)).collect::<Result<_, _>>()?;
     if all.is_empty() { Err("the text has no CERTIFICATE block".into()) } else { Ok(all) }
 }
-
-/// Decodes a file as UTF-8, or as the UTF-16 that Windows PowerShell writes.
-pub(crate) fn from_bytes(bytes: &[u8]) -> String {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => {
-            let units = rest.as_chunks().0.iter().map(|pair| u16::from_le_bytes(*pair));
-            String::from_utf16_lossy(&units.collect::<Vec<_>>())
-        }
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}

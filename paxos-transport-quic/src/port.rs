@@ -14,8 +14,9 @@ use core::fmt;
 use core::future::poll_fn;
 use core::task::Poll;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -165,7 +166,7 @@ impl Port {
     }
 
     fn listeners(&self) -> MutexGuard<'_, Vec<BoxFuture<'static, ()>>> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listeners.lock()
     }
 
     /// Accepts sockets until the port is closed: at `address` of the custom carrier if there is

@@ -15,10 +15,11 @@ use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::task::Wake;
 use std::thread;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -52,14 +53,10 @@ fn register(future: BoxFuture) -> BoxFuture {
         let state = State { waker: None, checks: Some(0), is_queued: false };
         let task =
             Arc::new(Task { runtime, future: Mutex::new(Some(future)), state: state.into() });
-        lock(&monitor.new_tasks).push(Arc::downgrade(&task));
+        monitor.new_tasks.lock().push(Arc::downgrade(&task));
         return Box::pin(OnRuntime { waker: Waker::from(Arc::clone(&task)), task });
     }
     future
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Task {
@@ -84,7 +81,7 @@ impl Wake for Task {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_late = *state.checks.get_or_insert(0) >= LATE_CHECKS;
         let must_queue = is_late && !core::mem::replace(&mut state.is_queued, true);
         let waker = state.waker.take();
@@ -103,16 +100,16 @@ impl Wake for Task {
 impl Task {
     /// Counts a check, and returns whether the task has just become late.
     fn becomes_late(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.checks = state.checks.map(|checks| checks.saturating_add(1));
         state.checks == Some(LATE_CHECKS)
     }
 
     fn poll_off_runtime(self: &Arc<Self>) {
-        lock(&self.state).is_queued = false;
-        let Ok(mut future) = self.future.try_lock() else {
+        self.state.lock().is_queued = false;
+        let Some(mut future) = self.future.try_lock() else {
             // A worker is polling it. If it was woken meanwhile, it can become late again.
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.checks = state.checks.map(|_| 0);
             return;
         };
@@ -142,12 +139,12 @@ impl Future for OnRuntime {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = lock(&self.task.state);
+        let mut state = self.task.state.lock();
         state.waker = Some(cx.waker().clone());
         state.checks = None;
         drop(state);
 
-        let mut future = lock(&self.task.future);
+        let mut future = self.task.future.lock();
         future.take_if(|future| {
             future.as_mut().poll(&mut Context::from_waker(&self.waker)).is_ready()
         });
@@ -157,7 +154,7 @@ impl Future for OnRuntime {
 
 impl Drop for OnRuntime {
     fn drop(&mut self) {
-        lock(&self.task.future).take();
+        self.task.future.lock().take();
     }
 }
 
@@ -187,7 +184,7 @@ impl Monitor {
 fn run(new_tasks: &Mutex<Vec<Weak<Task>>>, late_rx: &Receiver<Arc<Task>>) {
     let mut tasks = Vec::new();
     loop {
-        tasks.append(&mut lock(new_tasks));
+        tasks.append(&mut new_tasks.lock());
         tasks.retain(|task| task.strong_count() > 0);
 
         let mut interval = IDLE_CHECK_INTERVAL;

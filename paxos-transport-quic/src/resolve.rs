@@ -13,9 +13,10 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_env::time;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -74,7 +75,7 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<watch::Sender<Name>>>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     /// Resolves `host:port`. Cancel safe: the lookup finishes in the background.

@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
 use paxos_core::membership::KeyPin;
 use paxos_core::pacing::Throttle;
@@ -223,7 +224,7 @@ impl Shared {
     }
 
     pub(crate) fn peer(&self, id: ReplicaId) -> Option<Arc<Peer>> {
-        let peers = self.peers.read().expect("no holder of this lock panics");
+        let peers = self.peers.read();
         peers.get(&id).map(|entry| Arc::clone(&entry.peer))
     }
 
@@ -269,7 +270,7 @@ impl Shared {
             return close.is_about_other_member();
         }
 
-        let mut refusals = self.unknown_keys.lock().expect("no holder of this lock panics");
+        let mut refusals = self.unknown_keys.lock();
         let pause_max = self.limits.backoff.1 + self.limits.handshake_timeout;
         refusals.retain(|_, (_, latest)| now.duration_since(*latest) <= pause_max);
         let (first, latest) = refusals.entry(peer).or_insert((now, now));
@@ -291,7 +292,7 @@ impl Shared {
         }
 
         {
-            let mut reported = self.reported.lock().expect("no holder of this lock panics");
+            let mut reported = self.reported.lock();
             if !reported.entry(kind).or_default().admit(now, self.limits.refused_interval) {
                 return;
             }

@@ -4,8 +4,8 @@ use core::fmt;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io::{self, IoSlice};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Makes a stream that is only `Send`, such as hyper's, a [`crate::StreamCarrier::Stream`]. It takes
@@ -25,7 +25,7 @@ impl<S: AsyncWrite> SyncStream<S> {
 
 impl<S: Unpin> SyncStream<S> {
     fn inner(self: Pin<&mut Self>) -> Pin<&mut S> {
-        Pin::new(self.get_mut().stream.get_mut().unwrap_or_else(PoisonError::into_inner))
+        Pin::new(self.get_mut().stream.get_mut())
     }
 }
 

@@ -13,9 +13,10 @@
 //!   data can be replayed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{FormerMember, KeyPin, Member, Membership};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -237,13 +238,13 @@ impl SharedRoster {
     }
 
     pub(crate) fn suggest(&self, id: ReplicaId, address: String) {
-        self.suggested.write().expect("no holder of this lock panics").insert(id, address);
+        self.suggested.write().insert(id, address);
     }
 
     /// Returns the addresses to dial: those in the membership, the suggested and the configured.
     pub(crate) fn dial_addresses(&self, id: ReplicaId) -> Vec<String> {
         let mut addresses = self.current().addresses(id).to_vec();
-        let suggested = self.suggested.read().expect("no holder of this lock panics");
+        let suggested = self.suggested.read();
         let configured = self.configured.get(&id).into_iter().flatten();
         for address in suggested.get(&id).into_iter().chain(configured) {
             if !addresses.contains(address) {
@@ -254,16 +255,16 @@ impl SharedRoster {
     }
 
     pub(crate) fn current(&self) -> Arc<Roster> {
-        let roster = self.members.read().expect("no holder of this lock panics");
+        let roster = self.members.read();
         Arc::clone(&roster)
     }
 
     pub(crate) fn replace(&self, roster: Roster) {
-        *self.members.write().expect("no holder of this lock panics") = Arc::new(roster);
+        *self.members.write() = Arc::new(roster);
     }
 
     pub(crate) fn replace_former(&self, farewell: FormerMembers) {
-        *self.former.write().expect("no holder of this lock panics") = farewell;
+        *self.former.write() = farewell;
     }
 
     /// Returns the former member with this key and its removal notice, unless a current member has
@@ -272,7 +273,7 @@ impl SharedRoster {
         if self.current().owner(pin).is_some() {
             return None;
         }
-        let former = self.former.read().expect("no holder of this lock panics");
+        let former = self.former.read();
         let owner = former.owner_by_pin.get(pin)?;
         Some((*owner, former.frame.clone()))
     }

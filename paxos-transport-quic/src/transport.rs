@@ -244,7 +244,7 @@ impl Transport for QuicTransport {
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
         let counts = &self.shared.counts;
-        let peers = self.shared.peers.read().expect("no holder of this lock panics");
+        let peers = self.shared.peers.read();
         let Some(Entry { peer, .. }) = peers.get(&to) else {
             counts.refused_down.fetch_add(1, Ordering::Relaxed);
             return Sent::Down;
@@ -296,7 +296,7 @@ impl Transport for QuicTransport {
             return Vec::new();
         };
 
-        let peers = shared.peers.read().expect("no holder of this lock panics");
+        let peers = shared.peers.read();
         let proven =
             peers.iter().filter_map(|(id, entry)| Some((*id, entry.peer.link().as_ref()?.pin?)));
         let proven = proven.chain([(shared.replica, shared.identity.pin())]);
@@ -381,7 +381,7 @@ impl QuicTransport {
             task.abort();
         }
 
-        let mut peers = self.shared.peers.write().expect("no holder of this lock panics");
+        let mut peers = self.shared.peers.write();
         for entry in peers.values() {
             if let Some(dialer) = &entry.dialer {
                 dialer.abort();
@@ -440,7 +440,7 @@ impl QuicHandle {
 
     /// Returns the links that are up, ordered by peer id.
     pub fn links(&self) -> Vec<LinkStatus> {
-        let peers = self.shared.peers.read().expect("no holder of this lock panics");
+        let peers = self.shared.peers.read();
         let port = self.shared.port.as_ref();
         let status = |entry: &Entry| {
             let slot = entry.peer.link();
@@ -489,7 +489,7 @@ fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
     }
 
     {
-        let mut peers = shared.peers.write().expect("no holder of this lock panics");
+        let mut peers = shared.peers.write();
         let close = Close::ours(Code::Key, "its key was removed from the membership");
         for entry in peers.values() {
             let id = entry.peer.id;
@@ -511,7 +511,7 @@ fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
 }
 
 fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
-    let mut peers = shared.peers.write().expect("no holder of this lock panics");
+    let mut peers = shared.peers.write();
     if shared.stopped.load(Ordering::Relaxed) {
         return;
     }

@@ -2,8 +2,9 @@
 
 use core::any::type_name;
 use core::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
@@ -58,7 +59,7 @@ struct Once<F, T>(Mutex<(Option<F>, Option<T>)>);
 
 impl<A, F: FnOnce(&A) -> T + Send, T: Send> LocalRead<A> for Once<F, T> {
     fn run(&self, state: &A) -> Answer {
-        let (read, result) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (read, result) = &mut *self.0.lock();
         if let Some(read) = read.take() {
             *result = Some(read(state));
         }
@@ -235,7 +236,7 @@ impl<A> QueryHandler<A> {
         };
         let type_name = type_name::<Q>();
 
-        let mut served = self.0.served.write().unwrap_or_else(PoisonError::into_inner);
+        let mut served = self.0.served.write();
         let replaced = served.replace(Served { type_name, handler }).map(|old| old.type_name);
         if let Some(replaced) = replaced.filter(|replaced| *replaced != type_name) {
             tracing::warn!(
@@ -246,7 +247,7 @@ impl<A> QueryHandler<A> {
     }
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
-        let served = self.0.served.read().unwrap_or_else(PoisonError::into_inner);
+        let served = self.0.served.read();
         let handler = served.as_ref().map(|served| served.handler);
         drop(served);
 
@@ -277,7 +278,7 @@ pub(crate) async fn read_with<A, T: Send + 'static>(
     let once = Arc::new(Once(Mutex::new((Some(read), None))));
     client.read(consistency, Read(Source::Local(once.clone()))).await?;
 
-    let (_, result) = &mut *once.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let (_, result) = &mut *once.0.lock();
     Ok(result.take().expect("an answered read has run its closure"))
 }
 

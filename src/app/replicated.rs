@@ -33,6 +33,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// the builder the [`crate::Cbor`] codec.
 pub struct Replicated<A> {
     /// Shared with the thread that encodes a snapshot, while the apply task waits for it.
+    /// A panic in `apply` poisons this lock, which keeps a half-changed state from being recorded.
     state: Arc<RwLock<A>>,
     /// The slot of the last batch since a restore, or zero. Changed only under the write lock.
     slot: Arc<AtomicU64>,

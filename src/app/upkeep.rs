@@ -6,8 +6,8 @@
 //! - After a starved pass, the next [`NORMAL_PASSES`] keep theirs.
 
 use core::time::Duration;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use paxos_env::time;
 
 use super::inspect::cpu_time;
@@ -51,14 +51,10 @@ impl Costs {
 }
 
 impl Upkeep {
-    fn costs(&self) -> MutexGuard<'_, Costs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the result of `pass` and its CPU time. A background pass needs a thread of its own,
     /// because a thread cannot raise its priority again.
     pub(super) fn run<T>(&self, urgency: Urgency, pass: impl FnOnce() -> T) -> (T, Duration) {
-        if urgency == Urgency::Background && self.costs().may_yield() {
+        if urgency == Urgency::Background && self.0.lock().may_yield() {
             lower_priority();
         }
 
@@ -66,19 +62,19 @@ impl Upkeep {
         let used_before = cpu_time();
         let result = pass();
         let cost = cpu_time().saturating_sub(used_before);
-        self.costs().note_pass(cost, time::now().saturating_duration_since(began));
+        self.0.lock().note_pass(cost, time::now().saturating_duration_since(began));
         (result, cost)
     }
 
     /// Runs the background part of a snapshot that has already taken `spent`.
     pub(super) fn finish_snapshot<T>(&self, spent: Duration, pass: impl FnOnce() -> T) -> T {
         let (result, cost) = self.run(Urgency::Background, pass);
-        self.costs().last_snapshot = spent + cost;
+        self.0.lock().last_snapshot = spent + cost;
         result
     }
 
     pub(super) fn snapshot_cost(&self) -> Duration {
-        self.costs().last_snapshot
+        self.0.lock().last_snapshot
     }
 }
 

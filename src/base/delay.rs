@@ -7,9 +7,9 @@
 //! - It is zero once nothing has been measured for [`LIFETIME`].
 
 use core::time::Duration;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::ids::Time;
 use paxos_env::time;
 
@@ -65,19 +65,15 @@ pub(crate) struct SharedDelay(Mutex<Option<(Instant, Delay)>>);
 impl SharedDelay {
     /// Records work that took from `began` until `ended`.
     pub(crate) fn record(&self, began: Instant, ended: Instant) {
-        let mut guard = self.lock();
+        let mut guard = self.0.lock();
         let (origin, delay) = guard.get_or_insert_with(|| (began, Delay::default()));
         let now = Time::ZERO.after(ended.saturating_duration_since(*origin));
         delay.record(ended.saturating_duration_since(began), now);
     }
 
     pub(crate) fn get(&self) -> Duration {
-        let Some((origin, delay)) = *self.lock() else { return Duration::ZERO };
+        let Some((origin, delay)) = *self.0.lock() else { return Duration::ZERO };
         delay.get(Time::ZERO.after(time::since(origin)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(Instant, Delay)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

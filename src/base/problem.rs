@@ -2,8 +2,9 @@
 
 use core::fmt;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The most characters of a cause or a remedy.
@@ -161,7 +162,7 @@ impl Problems {
     #[expect(clippy::needless_pass_by_value, reason = "callers build the problem for this call")]
     pub fn report(&self, problem: Problem) {
         let reported = Reported { problem: problem.clone(), is_logged: true };
-        let previous = self.lock().insert(problem.name.clone(), reported);
+        let previous = self.0.lock().insert(problem.name.clone(), reported);
         let previous = previous.filter(|previous| previous.is_logged);
         if previous.is_none_or(|previous| previous.problem.severity != problem.severity) {
             tracing::warn!(problem = problem.name, severity = %problem.severity, "{problem}");
@@ -171,7 +172,7 @@ impl Problems {
     /// Like [`Problems::report`], but logs nothing. Use it for a condition that every start goes
     /// through, and call `report` once it has lasted too long.
     pub fn report_expected(&self, problem: Problem) {
-        self.lock().insert(problem.name.clone(), Reported { problem, is_logged: false });
+        self.0.lock().insert(problem.name.clone(), Reported { problem, is_logged: false });
     }
 
     /// Makes the node unready for a planned stop, which deserves no warning.
@@ -182,7 +183,7 @@ impl Problems {
 
     /// Withdraws the problem with this name, if there is one.
     pub fn clear(&self, name: &str) {
-        let removed = self.lock().remove(name);
+        let removed = self.0.lock().remove(name);
         if removed.is_some_and(|removed| removed.is_logged) {
             tracing::info!(problem = name, "the problem has ended");
         }
@@ -190,11 +191,7 @@ impl Problems {
 
     /// Returns the reported problems, ordered by name.
     pub fn list(&self) -> Vec<Problem> {
-        self.lock().values().map(|reported| reported.problem.clone()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Reported>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().values().map(|reported| reported.problem.clone()).collect()
     }
 }
 

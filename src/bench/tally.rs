@@ -1,7 +1,8 @@
 //! Counts requests and their latencies, sharded so that clients rarely contend for a lock.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::caller::{Answer, Outcome};
 use super::latencies::Latencies;
@@ -38,7 +39,7 @@ impl Tally {
         let now = Instant::now();
         let latency = now.duration_since(begin);
 
-        let Shard { counted, answered, warm_up_end } = &mut *lock(&self.0[client % SHARDS]);
+        let Shard { counted, answered, warm_up_end } = &mut *self.0[client % SHARDS].lock();
         let (latencies, count) = match outcome {
             Ok(Answer::Writes(count)) => (&mut counted.writes, *count),
             Ok(Answer::Reads(count)) => (&mut counted.reads, *count),
@@ -56,17 +57,17 @@ impl Tally {
     }
 
     pub(super) fn count_unsent(&self) {
-        lock(&self.0[0]).counted.unsent += 1;
+        self.0[0].lock().counted.unsent += 1;
     }
 
     pub(super) fn answered(&self) -> u64 {
-        self.0.iter().map(|shard| lock(shard).answered).sum()
+        self.0.iter().map(|shard| shard.lock().answered).sum()
     }
 
     /// Forgets the latencies so far, and starts the timeline. Failures stay counted.
     pub(super) fn end_warm_up(&self) {
         let now = Instant::now();
-        for mut shard in self.0.iter().map(lock) {
+        for mut shard in self.0.iter().map(Mutex::lock) {
             shard.warm_up_end = Some(now);
             shard.counted.writes = Latencies::default();
             shard.counted.reads = Latencies::default();
@@ -75,7 +76,7 @@ impl Tally {
 
     pub(super) fn take(&self) -> Counted {
         let mut total = Counted::default();
-        for mut shard in self.0.iter().map(lock) {
+        for mut shard in self.0.iter().map(Mutex::lock) {
             let counted = core::mem::take(&mut shard.counted);
             total.writes.join(&counted.writes);
             total.reads.join(&counted.reads);
@@ -86,8 +87,4 @@ impl Tally {
         }
         total
     }
-}
-
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }

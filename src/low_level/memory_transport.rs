@@ -14,9 +14,10 @@ use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Context, Poll, Waker};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::port::{
     Channel, CoalesceKey, Frame, Lane, Sent, Transport, TransportCounters, TransportEvent,
@@ -136,7 +137,7 @@ impl MemoryNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -14,10 +14,11 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, mem, panic, thread};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use paxos_env::platform::stdio::duplicate;
 use tracing::Level;
 
@@ -255,11 +256,11 @@ impl Queue {
     fn wait_until_written(&self, deadline: Instant) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let pending = |backlog: &mut Backlog| backlog.writing || !backlog.lines.is_empty();
-        drop(self.changed.wait_timeout_while(self.lock(), timeout, pending));
+        self.changed.wait_while_for(&mut self.lock(), pending, timeout);
     }
 
     fn lock(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backlog.lock()
     }
 
     fn run(&self, mut stream: File, notice: Option<fn(u64) -> String>) {
@@ -267,7 +268,7 @@ impl Queue {
         loop {
             let Some(mut line) = backlog.pop() else {
                 self.changed.notify_all();
-                backlog = self.changed.wait(backlog).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut backlog);
                 continue;
             };
 

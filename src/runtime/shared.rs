@@ -6,9 +6,10 @@
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
+use std::sync::{Arc, OnceLock};
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::config::Config;
@@ -318,17 +319,12 @@ impl Shared {
         Some(self.opened.swap(0, Ordering::AcqRel)).filter(|number| *number > 0)
     }
 
-    /// Locks the list, even if the user's serde panicked while it was held.
     pub(crate) fn wait_list(&self) -> MutexGuard<'_, WaitList> {
-        self.timeouts.calls.wait_list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timeouts.calls.wait_list.lock()
     }
 
     pub(crate) fn try_wait_list(&self) -> Option<MutexGuard<'_, WaitList>> {
-        match self.timeouts.calls.wait_list.try_lock() {
-            Ok(list) => Some(list),
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
+        self.timeouts.calls.wait_list.try_lock()
     }
 
     pub(crate) fn set_checked(&self, now: Time, is_disk_stalled: bool) {
@@ -435,18 +431,18 @@ impl Shared {
     }
 
     pub(crate) fn migrations(&self) -> Option<Arc<dyn Migrations>> {
-        self.migrations.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.migrations.lock().clone()
     }
 
     pub(crate) fn note_link(&self, incarnation: Incarnation) {
-        let mut links = self.links_so_far.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links_so_far.lock();
         if links.len() < LINKS_KEPT {
             links.insert(incarnation.bits());
         }
     }
 
     pub(crate) fn set_migrations(&self, migrations: Option<Arc<dyn Migrations>>) {
-        *self.migrations.lock().unwrap_or_else(PoisonError::into_inner) = migrations;
+        *self.migrations.lock() = migrations;
     }
 
     /// Returns whether the state was given up for a peer's copy, which is not complete yet.
@@ -618,13 +614,13 @@ impl Shared {
 
     /// Queues a request for the driver.
     pub(crate) fn request(&self, control: Control) {
-        self.controls.lock().unwrap_or_else(PoisonError::into_inner).push(control);
+        self.controls.lock().push(control);
         self.wake();
     }
 
     /// Moves the queued requests to `into`.
     pub(crate) fn take_controls(&self, into: &mut Vec<Control>) {
-        into.append(&mut self.controls.lock().unwrap_or_else(PoisonError::into_inner));
+        into.append(&mut self.controls.lock());
     }
 
     pub(crate) fn request_transfer(
@@ -753,6 +749,6 @@ impl Shared {
 
     /// Locks the published state, even if a writer panicked.
     pub(crate) fn published<T>(&self, read: impl FnOnce(&mut Published) -> T) -> T {
-        read(&mut self.published.lock().unwrap_or_else(PoisonError::into_inner))
+        read(&mut self.published.lock())
     }
 }

@@ -5,9 +5,9 @@ use core::time::Duration;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, try_join_all};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::Format;
@@ -287,7 +287,7 @@ impl TestCluster {
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<TestNode>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     /// Creates every replica. Founding would first wait for an existing cluster to make contact.

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
 use paxos_env::fs::File;
 use toml::de::{DeTable, DeValue};
 
@@ -24,24 +25,17 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
         return Err("it is larger than 1 MiB; check the path".to_owned());
     }
 
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, |pair| [pair[0], pair[1]]),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, |pair| [pair[1], pair[0]]),
-        _ => Some(String::from_utf8(bytes).map_err(|error| {
-            let line = line_at(error.as_bytes(), error.utf8_error().valid_up_to());
-            format!("line {line} is not UTF-8 text; save the file as UTF-8")
-        })?),
-    };
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed && encoding == UTF_8 {
+        let line = line_at(&bytes, Encoding::utf8_valid_up_to(&bytes));
+        return Err(format!("line {line} is not UTF-8 text; save the file as UTF-8"));
+    }
 
     // NUL is valid UTF-8, but here it means UTF-32, UTF-16 without its mark, or binary data.
-    text.filter(|text| !text.contains('\0'))
-        .ok_or_else(|| "it is not UTF-8 text; save the file as UTF-8".to_owned())
-}
-
-fn utf16(bytes: &[u8], little_endian: fn([u8; 2]) -> [u8; 2]) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-    let units = pairs.iter().map(|pair| u16::from_le_bytes(little_endian(*pair)));
-    char::decode_utf16(units).collect::<Result<_, _>>().ok()
+    if is_malformed || text.contains('\0') {
+        return Err("it is not UTF-8 text; save the file as UTF-8".to_owned());
+    }
+    Ok(text.into_owned())
 }
 
 fn line_at(text: &[u8], offset: usize) -> usize {

@@ -9,8 +9,9 @@
 
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use core::task::{Context, Poll, Waker};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{LogClock, Time};
 use paxos_core::sim::{ClockReadings, Rng};
 
@@ -64,7 +65,7 @@ impl SimClock {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Lets work take the time that it spends, for as long as `flag` is set.

@@ -17,9 +17,10 @@
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{LogClock, ReplicaId, SessionId, Slot};
 use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Level, Value};
@@ -294,7 +295,7 @@ impl<M: StateMachine> Ledger<M> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Compares replies by `digest`, if there is one, and lets images differ in order.

@@ -5,10 +5,11 @@ use core::future::poll_fn;
 use core::task::Poll;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
 
@@ -67,7 +68,7 @@ impl StateDisks {
     }
 
     fn files(&self) -> MutexGuard<'_, Files> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns a future at whose end `state` is durable.

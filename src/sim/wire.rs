@@ -10,9 +10,10 @@
 
 use core::task::{Context, Poll, Waker};
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::port::{Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
 use paxos_core::sim::Rng;
@@ -68,7 +69,7 @@ impl Wire {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Delivers an event to the node.

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use paxos_core::ids::Slot;
 
 use crate::base::blocking::spawn_blocking;
@@ -29,10 +30,6 @@ pub(super) struct MigrationAccess {
 
 /// The slot of the last comparison of results, and its outcome once that is known.
 type Hashing = (Slot, Option<Results>);
-
-fn lock(hashing: &Mutex<Hashing>) -> MutexGuard<'_, Hashing> {
-    hashing.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl MigrationAccess {
     pub(super) fn new(store: &Arc<Store>, build: Build) -> Self {
@@ -109,13 +106,13 @@ impl Migrations for MigrationAccess {
         let Ok(store) = self.store() else { return };
         let view = store.view();
         let hashing = Arc::clone(&self.hashing);
-        *lock(&hashing) = (slot, None);
+        *hashing.lock() = (slot, None);
 
         drop(spawn_blocking(move || {
-            let is_wanted = || lock(&hashing).0 == slot;
+            let is_wanted = || hashing.lock().0 == slot;
             // A view unwinds when it fails.
             let hash = catch_unwind(AssertUnwindSafe(|| results::hash(&view, is_wanted)));
-            let mut current = lock(&hashing);
+            let mut current = hashing.lock();
             if current.0 == slot {
                 current.1 = Some(hash.ok().flatten().map_or(Results::Unknown, Results::Hash));
             }
@@ -123,12 +120,12 @@ impl Migrations for MigrationAccess {
     }
 
     fn results(&self, slot: Slot) -> Option<Results> {
-        let (current, results) = *lock(&self.hashing);
+        let (current, results) = *self.hashing.lock();
         if current == slot { results } else { Some(Results::Unknown) }
     }
 
     fn try_pending(&self, on_progress: OnProgress<'_>) -> io::Result<TrialReport> {
-        let Ok(_running) = self.trial.try_lock() else {
+        let Some(_running) = self.trial.try_lock() else {
             return Err(io::Error::other("another trial is running; wait, or ask another node"));
         };
         // A view unwinds when it fails.

@@ -19,9 +19,10 @@ mod switching;
 
 use core::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::pacing::Throttle;
@@ -203,7 +204,7 @@ impl ControlEndpoint {
         for endpoint in endpoints {
             endpoint.set_server_config(Some(server.clone()));
             let accepting = accept_without_transport(Arc::clone(admission), endpoint.clone());
-            lock(acceptors).push(tokio::spawn(accepting).abort_handle());
+            acceptors.lock().push(tokio::spawn(accepting).abort_handle());
         }
         Ok((this, listener))
     }
@@ -406,20 +407,20 @@ impl ControlEndpoint {
     /// Closes the sockets now, unless a transport has taken them.
     pub fn close(&self) {
         self.stop_accepting();
-        if lock(&self.0.sockets).take().is_some() {
+        if self.0.sockets.lock().take().is_some() {
             self.port().close();
         }
     }
 
     /// Gives the sockets to a transport. Fails if they were closed or given away before.
     pub(crate) fn take_sockets(&self) -> Result<(Sockets, Vec<Endpoint>, SendErrors), QuicError> {
-        let sockets = lock(&self.0.sockets).take().ok_or(QuicError::NoAddress)?;
+        let sockets = self.0.sockets.lock().take().ok_or(QuicError::NoAddress)?;
         Ok((sockets, self.0.endpoints.clone(), self.0.send_errors.clone()))
     }
 
     /// Leaves accepting to the transport, which passes control connections to the result.
     pub(crate) fn stop_accepting(&self) -> Arc<Admission> {
-        lock(&self.0.acceptors).drain(..).for_each(|acceptor| acceptor.abort());
+        self.0.acceptors.lock().drain(..).for_each(|acceptor| acceptor.abort());
         Arc::clone(&self.0.admission)
     }
 }
@@ -441,13 +442,9 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        lock(&self.acceptors).iter().for_each(AbortHandle::abort);
+        self.acceptors.lock().iter().for_each(AbortHandle::abort);
         self.admission.port.close();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns whether the dialling side asked for a control connection.
@@ -505,7 +502,7 @@ impl Admission {
         let remote = bind::unmapped(remote);
         let reason = &close.text;
         let is_due =
-            || lock(&self.warnings).admit(paxos_env::time::now(), self.limits.refused_interval);
+            || self.warnings.lock().admit(paxos_env::time::now(), self.limits.refused_interval);
         if close.code != Some(Code::Key) || !is_due() {
             return tracing::debug!(%remote, reason, "a control connection failed");
         }

@@ -12,9 +12,10 @@ use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::pacing::Throttle;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
@@ -119,7 +120,7 @@ impl Socket {
         // The send fails only if no task is dialling, and then the error is not needed.
         let _ =
             self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
-        let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
+        let mut warnings = self.warnings.lock();
         if warnings.admit(paxos_env::time::now(), LOG_INTERVAL) {
             tracing::warn!(%local, %remote, %error, "the kernel refused to send a packet");
         }

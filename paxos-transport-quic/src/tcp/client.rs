@@ -12,9 +12,10 @@ use core::task::{Context, Poll, Waker, ready};
 use core::time::Duration;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -225,13 +226,9 @@ fn aborted(text: impl Into<String>) -> io::Error {
 impl CloseHandle {
     pub(crate) fn cut(self, code: Code, reason: &str) {
         if let Some(line) = self.0.upgrade() {
-            lock(&line).close(code, reason);
+            line.lock().close(code, reason);
         }
     }
-}
-
-fn lock(line: &Mutex<LinkState>) -> MutexGuard<'_, LinkState> {
-    line.lock().expect("no holder of this lock panics")
 }
 
 impl LinkState {
@@ -380,13 +377,13 @@ impl Stream {
     /// Returns a handle that closes the link, and a channel that ends when it is closed.
     pub(crate) fn observe(&self) -> (CloseHandle, oneshot::Receiver<()>) {
         let (observer, closed) = oneshot::channel();
-        lock(&self.line).observer = Some(observer);
+        self.line.lock().observer = Some(observer);
         (CloseHandle(Arc::downgrade(&self.line)), closed)
     }
 
     /// Attaches the socket, unless the link was already closed.
     fn begin(&self, socket: Socket, guard: Option<ConnectionGuard>) -> Result<(), Close> {
-        let mut line = lock(&self.line);
+        let mut line = self.line.lock();
         if let Some(reason) = &line.ended {
             return Err(Close::ours(Code::Key, reason));
         }
@@ -398,15 +395,15 @@ impl Stream {
 
 impl ClientLink for Stream {
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
-        lock(&self.line).poll_read(cx, into)
+        self.line.lock().poll_read(cx, into)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        lock(&self.line).poll_write(cx, bytes)
+        self.line.lock().poll_write(cx, bytes)
     }
 
     fn close(&mut self, reason: &str) {
-        lock(&self.line).close(Code::Protocol, reason);
+        self.line.lock().close(Code::Protocol, reason);
     }
 
     fn key(&self) -> Option<KeyPin> {
@@ -420,6 +417,6 @@ impl ClientLink for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        lock(&self.line).close(Code::Shutdown, "the other end disconnected");
+        self.line.lock().close(Code::Shutdown, "the other end disconnected");
     }
 }

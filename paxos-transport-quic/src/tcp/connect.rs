@@ -12,8 +12,9 @@ use core::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::Lane;
@@ -322,7 +323,7 @@ impl Pairing {
         let Opening { lane, sought, token } =
             Opening::decode(&opening).ok_or_else(|| Close::ours(Code::Version, ONE_SIDED_TLS))?;
 
-        let lock = || self.0.lock().expect("no holder of this lock panics");
+        let lock = || self.0.lock();
         let second = match lane {
             Lane::Bulk => None,
             Lane::Control => {

@@ -23,9 +23,10 @@ use core::fmt;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex as SyncMutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::Lane;
@@ -203,7 +204,7 @@ impl Connection {
     }
 
     pub(crate) async fn accept(&self) -> Result<RecvStream, Close> {
-        let next = self.incoming.lock().expect("no holder of this lock panics").pop_front();
+        let next = self.incoming.lock().pop_front();
         match next {
             Some(stream) => Ok(stream),
             None => Err(self.closed().await),
@@ -239,11 +240,11 @@ impl Connection {
 
     /// Closes the sockets, even if handles to the connection remain.
     async fn release(&self) {
-        self.incoming.lock().expect("no holder of this lock panics").clear();
+        self.incoming.lock().clear();
         for out in &self.outs {
             out.lock().await.half = None;
         }
-        *self.registration.lock().expect("no holder of this lock panics") = None;
+        *self.registration.lock() = None;
     }
 
     pub(crate) async fn closed(&self) -> Close {
@@ -365,7 +366,7 @@ impl Drop for Registration {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().expect("no holder of this lock panics")
+        self.entries.lock()
     }
 
     pub(crate) fn enter(self: &Arc<Self>) -> Registration {

@@ -8,9 +8,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::ids::ReplicaId;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
@@ -35,28 +35,24 @@ struct Offer {
 }
 
 impl ReverseSockets {
-    fn offers(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Offer>> {
-        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps the socket of an authenticated member, in place of its previous one.
     pub(crate) fn put(&self, member: ReplicaId, roster: &Roster, socket: Socket) {
         let addresses = roster.addresses(member).to_vec();
         let offer = Offer { addresses, socket: Some(socket), changed_at: paxos_env::time::now() };
-        self.offers().insert(member, offer);
+        self.offers.lock().insert(member, offer);
         self.arrived.notify_waiters();
     }
 
     /// Follows a change of the members or their addresses.
     pub(crate) fn set_members(&self, roster: &Roster) {
-        self.offers().retain(|member, offer| {
+        self.offers.lock().retain(|member, offer| {
             offer.addresses = roster.addresses(*member).to_vec();
             roster.contains(*member)
         });
     }
 
     pub(crate) fn clear(&self) {
-        self.offers().clear();
+        self.offers.lock().clear();
     }
 
     /// Returns the newest member at `address` that has a socket waiting, or had one within
@@ -70,7 +66,7 @@ impl ReverseSockets {
             offer.addresses.iter().any(is_same)
                 && (offer.socket.is_some() || paxos_env::time::since(offer.changed_at) < patience)
         };
-        self.offers().iter().rfind(|(_, offer)| is_usable(offer)).map(|(member, _)| *member)
+        self.offers.lock().iter().rfind(|(_, offer)| is_usable(offer)).map(|(member, _)| *member)
     }
 
     /// Waits for the member's next socket.
@@ -88,7 +84,7 @@ impl ReverseSockets {
     }
 
     fn try_take(&self, member: ReplicaId) -> Option<Socket> {
-        let mut offers = self.offers();
+        let mut offers = self.offers.lock();
         let offer = offers.get_mut(&member)?;
         let socket = offer.socket.take()?;
         offer.changed_at = paxos_env::time::now();

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos::sharding::clocks::Timestamp;
 use paxos::sharding::placement::{self, MapCommand, Plan, ShardMap, Shards};
 use paxos::types::cluster::GroupId;
@@ -12,7 +12,7 @@ use paxos::types::cluster::GroupId;
 use crate::environment::{Environment, Failure};
 use crate::merge::Timers;
 use crate::shard::{Command, Export, Refusal, Reply, Rows, Step};
-use crate::store::{Store, lock};
+use crate::store::Store;
 
 /// The time between two steps of the placement loop.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -185,15 +185,15 @@ impl<E: Environment> Shards for Placer<E> {
     fn split_key(&self, group: GroupId) -> Option<Vec<u8>> {
         let limit = self.layout.split_bytes;
         let bytes = self.env().inspect(group, |shard| shard.usage().bytes)?;
-        let tried = lock(&self.unsplittable).get(&group).copied();
+        let tried = self.unsplittable.lock().get(&group).copied();
         if bytes <= limit || tried.is_some_and(|tried| tried.abs_diff(bytes) <= limit / 16) {
             return None;
         }
 
         let key = self.env().inspect(group, |shard| shard.split_key(limit))?;
         match key {
-            Some(_) => lock(&self.unsplittable).remove(&group),
-            None => lock(&self.unsplittable).insert(group, bytes),
+            Some(_) => self.unsplittable.lock().remove(&group),
+            None => self.unsplittable.lock().insert(group, bytes),
         };
         key
     }

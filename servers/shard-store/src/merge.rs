@@ -10,7 +10,6 @@ use crate::environment::{Environment, Failure};
 use crate::handover::Placer;
 use crate::key;
 use crate::shard::{Rows, Step};
-use crate::store::lock;
 
 /// A shard is small up to this fraction of the split size. A split leaves twice as much, so the
 /// two do not alternate.
@@ -58,7 +57,7 @@ impl<E: Environment> Merges for Placer<E> {
                 && self.check_not_held(*group, &span.start).is_ok()
         });
 
-        let mut timers = lock(&self.timers);
+        let mut timers = self.timers.lock();
         let since = |group| timers.small.get(&group).copied().unwrap_or(now);
         timers.small = small.map(|(group, _)| (group, since(group))).collect();
         timers.merged.retain(|group, _| map.merges().any(|merge| merge.source == *group));
@@ -90,7 +89,7 @@ impl<E: Environment> Merges for Placer<E> {
 
     async fn retire(&self, source: GroupId) -> Result<bool, Failure> {
         let now = self.env().elapsed();
-        let since = *lock(&self.timers).merged.entry(source).or_insert(now);
+        let since = *self.timers.lock().merged.entry(source).or_insert(now);
         if now < since + RETIRE_AFTER {
             return Ok(false);
         }

@@ -3,8 +3,9 @@
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use paxos_core::ids::{GroupId, Slot};
 use paxos_env::fs::{self, File};
 
@@ -86,10 +87,6 @@ pub(crate) struct SharedAudit {
     unconfirmed_panic: AtomicU64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl SharedAudit {
     /// Removes the findings of a retired replica, so that the next one does not inherit them.
     #[cfg(feature = "service")]
@@ -148,11 +145,11 @@ impl SharedAudit {
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Audit) -> T) -> T {
-        read(&lock(&self.audit))
+        read(&self.audit.lock())
     }
 
     pub(crate) fn standing<T>(&self, read: impl FnOnce(&Standing) -> T) -> T {
-        read(&lock(&self.audit).standing)
+        read(&self.audit.lock().standing)
     }
 
     /// Returns the problem of a changed replay that no voter can repair.
@@ -183,7 +180,7 @@ impl SharedAudit {
 
     /// Gives the audit an input of the driver. None of those changes the findings.
     pub(crate) fn drive<T>(&self, input: impl FnOnce(&mut Audit) -> T) -> (T, Vec<Output>) {
-        let mut audit = lock(&self.audit);
+        let mut audit = self.audit.lock();
         let result = input(&mut audit);
         self.copy_answers(&audit);
         (result, audit.take_outputs())
@@ -191,7 +188,7 @@ impl SharedAudit {
 
     /// Changes the standing in memory, and the node's health with it.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
-        let mut audit = lock(&self.audit);
+        let mut audit = self.audit.lock();
         let result = change(&mut audit.standing);
         self.copy_answers(&audit);
         self.report_problems(&audit.standing);
@@ -227,7 +224,7 @@ impl SharedAudit {
     /// Makes the findings durable, if they have changed.
     pub(crate) async fn store(self: Arc<Self>) -> io::Result<()> {
         let store = move || {
-            let mut stored = lock(&self.stored);
+            let mut stored = self.stored.lock();
             let findings = self.standing(|standing| standing.findings.clone());
             if *stored != findings {
                 self.dir.write(FINDINGS_FILE, &[&encode(&findings)], Durability::New)?;

@@ -2,8 +2,8 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ReplicaId, Slot};
 
 use super::file::NoteFile;
@@ -24,10 +24,6 @@ pub(crate) struct SharedSkips {
     refusal: Mutex<Option<Problem>>,
     /// On a leader: the members that only an operator may remove.
     needed: Mutex<Vec<ReplicaId>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SharedSkips {
@@ -51,16 +47,16 @@ impl SharedSkips {
     }
 
     pub(crate) fn rules(&self) -> MutexGuard<'_, Skips> {
-        lock(&self.rules)
+        self.rules.lock()
     }
 
     pub(crate) fn on_panic(&self, positions: Vec<u32>, cause: Cause, message: String) {
-        *lock(&self.message) = message;
+        *self.message.lock() = message;
         self.rules().on_panic(positions, cause);
     }
 
     pub(crate) fn message(&self) -> String {
-        lock(&self.message).clone()
+        self.message.lock().clone()
     }
 
     /// Notes the tables' new slot, before anything is answered from it. Blocks on the disk.
@@ -70,7 +66,7 @@ impl SharedSkips {
         last_panic: Slot,
         is_decided: bool,
     ) -> io::Result<()> {
-        let file = lock(&self.file);
+        let file = self.file.lock();
         let progress = Progress { applied: applied.number(), last_panic: last_panic.number() };
         let note = {
             let mut rules = self.rules();
@@ -82,7 +78,7 @@ impl SharedSkips {
 
     /// Call it after the last slot. Blocks on the disk.
     pub(crate) fn close(&self) {
-        let file = lock(&self.file).take();
+        let file = self.file.lock().take();
         let note = self.rules().note();
         if let Some(Err(error)) = file.map(|file| file.close(note)) {
             tracing::warn!(%error, "cannot note the applied slots");
@@ -94,15 +90,15 @@ impl SharedSkips {
     }
 
     pub(crate) fn refusal(&self) -> Option<Problem> {
-        lock(&self.refusal).clone()
+        self.refusal.lock().clone()
     }
 
     pub(crate) fn set_overdue(&self, is_overdue: bool, refusal: Option<Problem>) {
         self.is_overdue.store(is_overdue, Ordering::Release);
-        *lock(&self.refusal) = refusal;
+        *self.refusal.lock() = refusal;
     }
 
     pub(crate) fn needed(&self) -> MutexGuard<'_, Vec<ReplicaId>> {
-        lock(&self.needed)
+        self.needed.lock()
     }
 }

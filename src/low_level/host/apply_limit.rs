@@ -6,14 +6,14 @@
 use core::future::{Future, poll_fn};
 use core::task::{Context, Poll, Waker};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 
 use crate::low_level::host::isolate::SLOW_THREADS_MAX;
-use crate::low_level::host::lock;
 
 /// Limits the number of a host's apply tasks that are polled on the runtime's workers at once.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ struct Running<'a>(&'a ApplyLimit);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.running -= 1;
         state.checks = 0;
         let next = state.waiting.pop_front();
@@ -80,7 +80,7 @@ impl ApplyLimit {
         cx: &mut Context<'_>,
         poll_task: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>,
     ) -> Poll<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.running < self.running_max {
             state.running += 1;
             state.checks = 0;
@@ -102,7 +102,7 @@ impl ApplyLimit {
     /// Releases the waiting tasks if no poll has begun or ended since the last call. Returns whether
     /// a poll is in progress.
     pub(super) fn check(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.checks = state.checks.saturating_add(1);
         let is_running = state.running > 0;
 

@@ -25,10 +25,3 @@ pub use self::error::HostError;
 pub use self::group::GroupBuilder;
 pub use self::handle::{GroupStatus, Host};
 pub use self::options::HostOptions;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex. A panic in a storage or a state machine is caught, and reported as a stop reason.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

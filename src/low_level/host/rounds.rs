@@ -16,11 +16,12 @@ use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Wake;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use paxos_env::time;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -28,7 +29,6 @@ use tokio::task::yield_now;
 
 use crate::base::priority::prioritized;
 use crate::base::task::spawn_boxed;
-use crate::low_level::host::lock;
 
 /// A round ends after this long, even if drivers are still queued.
 /// Unoptimised drivers need more time to fill a round.
@@ -132,7 +132,7 @@ impl Task {
         let covered = self.wakes.load(Ordering::Acquire);
         let waker = Waker::from(Arc::clone(self));
         let mut cx = Context::from_waker(&waker);
-        lock(&self.future).take_if(|future| future.as_mut().poll(&mut cx).is_ready());
+        self.future.lock().take_if(|future| future.as_mut().poll(&mut cx).is_ready());
 
         self.wakes.fetch_sub(covered, Ordering::AcqRel) != covered
     }
@@ -143,9 +143,9 @@ struct CancelOnDrop(Arc<Task>, Arc<Rounds>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        lock(&self.0.future).take();
+        self.0.future.lock().take();
 
-        let mut state = lock(&self.1.state);
+        let mut state = self.1.state.lock();
         state.drivers -= 1;
         if let (0, Spare::Waiting(waker)) = (state.drivers, &state.spare) {
             let waker = waker.clone();
@@ -186,7 +186,7 @@ impl Rounds {
             wakes: AtomicUsize::new(0),
             rounds: Arc::downgrade(&self),
         });
-        lock(&self.state).drivers += 1;
+        self.state.lock().drivers += 1;
         let task = CancelOnDrop(task, self);
 
         task.0.wake_by_ref();
@@ -194,7 +194,7 @@ impl Rounds {
     }
 
     fn enqueue(self: &Arc<Self>, task: Arc<Task>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.queue.push_back((task, time::now()));
 
         if state.runners < self.runners_max && state.queue.len() > state.runners * QUEUED_PER_RUNNER
@@ -222,7 +222,7 @@ impl Rounds {
             let (steps, delay) = self.step_queued();
             self.outputs.flush(delay);
 
-            if steps > 1 && lock(&self.state).generation == generation {
+            if steps > 1 && self.state.lock().generation == generation {
                 // The transport and the clients run first, and fill the next round.
                 yield_now().await;
             } else if self.is_runner_needed(generation) {
@@ -240,7 +240,7 @@ impl Rounds {
     fn wait_as_spare(&self) -> impl Future<Output = Option<u64>> {
         let mut is_spare = false;
         poll_fn(move |cx| {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if !is_spare && !matches!(state.spare, Spare::None) {
                 return Poll::Ready(None);
             }
@@ -262,7 +262,7 @@ impl Rounds {
     fn step_queued(self: &Arc<Self>) -> (usize, Duration) {
         self.is_stalled.store(false, Ordering::Relaxed);
         let begin = time::now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.open_rounds.push(begin);
         let queued = state.queue.len();
         drop(state);
@@ -282,7 +282,7 @@ impl Rounds {
             }
         }
 
-        let open_rounds = &mut lock(&self.state).open_rounds;
+        let open_rounds = &mut self.state.lock().open_rounds;
         if let Some(index) = open_rounds.iter().position(|at| *at == begin) {
             open_rounds.swap_remove(index);
         }
@@ -290,14 +290,14 @@ impl Rounds {
     }
 
     fn dequeue(&self) -> Option<(Arc<Task>, Instant)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.has_progressed = true;
         state.queue.pop_front()
     }
 
     /// Returns whether a runner has more to do, and otherwise counts it as ended.
     fn is_runner_needed(&self, generation: u64) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.generation != generation {
             return false;
         }
@@ -309,7 +309,7 @@ impl Rounds {
     /// Replaces the runners if they have done nothing since the last call, as when their thread is
     /// blocked. Returns `true` once for each round that has been stuck for `limit`.
     pub(super) fn check(self: &Arc<Self>, limit: Duration) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let stuck = state.open_rounds.extract_if(.., |begin| time::since(*begin) > limit).count();
 
         if !core::mem::take(&mut state.has_progressed) && state.runners > 0 {
@@ -321,7 +321,7 @@ impl Rounds {
     }
 
     fn replace_runners(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.generation += 1;
         state.runners = 1;
         let generation = state.generation;
@@ -354,7 +354,7 @@ mod tests {
         let mut driver = Box::pin(Arc::clone(&rounds).run(async {}));
         assert!(futures::poll!(&mut driver).is_pending());
 
-        lock(&rounds.state).generation += 1;
+        rounds.state.lock().generation += 1;
         assert!(tokio::time::timeout(Duration::from_secs(30), driver).await.is_ok());
     }
 

@@ -2,8 +2,10 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The progress of a backup, a restore or a recovery. Clones share it, so one can be displayed
 /// while the operation updates another.
@@ -21,22 +23,22 @@ impl Progress {
 
     /// Describes the current step.
     pub fn set_step(&self, step: impl Into<String>) {
-        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
+        *self.step.lock() = step.into();
     }
 
     #[cfg(feature = "service")]
     pub(crate) fn set_error(&self, error: Option<String>) {
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *self.error.lock() = error;
     }
 
     pub(crate) fn error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.error.lock().clone()
     }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        let step = self.step.lock();
         f.write_str(if step.is_empty() { "starting" } else { &step })?;
 
         let mebibytes = self.bytes.load(Ordering::Relaxed) >> 20;

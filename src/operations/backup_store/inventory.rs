@@ -1,9 +1,10 @@
 //! Finds the backups among a destination's objects, and reads each manifest once.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
 
 use super::backend::Object;
 use super::id::{MANIFEST, backup_prefix};
@@ -35,12 +36,8 @@ pub(crate) enum Unreadable {
 pub(super) struct KnownBackups(Arc<Mutex<BTreeMap<String, ListedBackup>>>);
 
 impl KnownBackups {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, ListedBackup>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn insert(&self, backup: &ListedBackup) {
-        self.lock().insert(backup.prefix.clone(), backup.clone());
+        self.0.lock().insert(backup.prefix.clone(), backup.clone());
     }
 
     pub(super) async fn list(
@@ -58,7 +55,7 @@ impl KnownBackups {
         if folders.len() > 1 {
             folders.remove("");
         }
-        self.lock().retain(|known, _| !known.starts_with(prefix) || folders.contains_key(known));
+        self.0.lock().retain(|known, _| !known.starts_with(prefix) || folders.contains_key(known));
 
         // One manifest that cannot be read must not hold up the others.
         let store = store.impatient();
@@ -84,7 +81,7 @@ impl KnownBackups {
         files: Vec<Object>,
         unreadable: Unreadable,
     ) -> Option<ListedBackup> {
-        let known = self.lock().get(&backup.prefix).cloned();
+        let known = self.0.lock().get(&backup.prefix).cloned();
         if let Some(known) = known
             && (known.completed, known.bytes) == (backup.completed, backup.bytes)
             && !(known.is_unreadable() && unreadable == Unreadable::Retry)

@@ -4,11 +4,12 @@ use core::ops::Range;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::pacing::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -185,7 +186,7 @@ impl Store {
     }
 
     pub(super) fn dropped_uploads(&self) -> MutexGuard<'_, BTreeSet<PartialUpload>> {
-        self.dropped_uploads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dropped_uploads.lock()
     }
 
     /// Returns none if the service lacks the request, or the key lacks the permission.

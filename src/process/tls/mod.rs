@@ -14,11 +14,12 @@ mod tests;
 mod turns;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 use std::{fmt, future, io, thread};
 
 use futures::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 pub use rustls;
 use rustls::ServerConfig;
 use rustls::client::verify_server_name;
@@ -176,7 +177,7 @@ impl Tls {
     }
 
     fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.faults.lock()
     }
 }
 

@@ -9,10 +9,10 @@
 //! - Handshakes get their turns in the order of their arrival.
 //! - There is at least one turn for each processor.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
@@ -67,7 +67,7 @@ impl Turns {
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage.lock()
     }
 
     /// Waits for a turn, and then lets the other tasks run. Cancel safe.

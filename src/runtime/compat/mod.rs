@@ -9,9 +9,9 @@ mod probe;
 
 use core::num::NonZeroU32;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use paxos_core::ids::ReplicaId;
 
 pub(crate) use self::lineage::ReleaseId;
@@ -51,10 +51,6 @@ pub(crate) struct Checker {
     peers: Mutex<BTreeMap<ReplicaId, ReleaseId>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Checker {
     /// `stored` is the result of [`Checker::lineage`] before the restart, or empty.
     pub(crate) fn new(schema: Schema, level: u32, stored: &[u8]) -> Self {
@@ -77,7 +73,7 @@ impl Checker {
     }
 
     pub(crate) fn lineage(&self) -> Bytes {
-        lock(&self.lineage).encode()
+        self.lineage.lock().encode()
     }
 
     #[cfg(feature = "service")]
@@ -101,25 +97,25 @@ impl Checker {
 
     /// Records a peer's release, and adds its lineage to this replica's.
     pub(crate) fn merge(&self, peer: ReplicaId, release: ReleaseId, lineage: &[u8]) {
-        lock(&self.peers).insert(peer, release);
+        self.peers.lock().insert(peer, release);
         if let Some(lineage) = Lineage::decode(lineage) {
-            lock(&self.lineage).merge(lineage, self.release);
+            self.lineage.lock().merge(lineage, self.release);
         }
     }
 
     /// Returns whether the peer ran this release when it was last connected.
     pub(crate) fn is_alike(&self, peer: ReplicaId) -> bool {
-        lock(&self.peers).get(&peer) == Some(&self.release)
+        self.peers.lock().get(&peer) == Some(&self.release)
     }
 
     /// Returns the generation of the approved shapes, if they satisfy `suffice`.
     pub(crate) fn approval(&self, suffice: impl FnOnce(&[u64]) -> bool) -> Option<NonZeroU32> {
-        let approved = self.approved.read().unwrap_or_else(PoisonError::into_inner);
+        let approved = self.approved.read();
         suffice(&approved.shapes).then_some(approved.generation)
     }
 
     pub(crate) fn approve(&self, new: &BTreeSet<u64>) {
-        let shapes = &mut self.approved.write().unwrap_or_else(PoisonError::into_inner).shapes;
+        let shapes = &mut self.approved.write().shapes;
         if shapes.len() + new.len() > SHAPES_MAX {
             shapes.clear();
         }
@@ -133,7 +129,7 @@ impl Checker {
 
     /// Forgets the approved shapes, and returns the next generation.
     pub(crate) fn forget_approvals(&self) -> NonZeroU32 {
-        let mut approved = self.approved.write().unwrap_or_else(PoisonError::into_inner);
+        let mut approved = self.approved.write();
         approved.shapes.clear();
         approved.generation = approved.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
         approved.generation
@@ -155,9 +151,9 @@ impl Checker {
         }
         seen.extend(&command.outline.shapes);
 
-        let is_new = |path: &str| !lock(&self.lineage).has_field(self.release, path);
+        let is_new = |path: &str| !self.lineage.lock().has_field(self.release, path);
         for (path, default) in probe::defaults(self.schema, command, is_new) {
-            lock(&self.lineage).add_field(self.release, &path, default);
+            self.lineage.lock().add_field(self.release, &path, default);
         }
     }
 
@@ -171,7 +167,7 @@ impl Checker {
     }
 
     fn standing(&self, loss: &Loss) -> Standing {
-        lock(&self.lineage).standing(self.release, &loss.path, loss.digest)
+        self.lineage.lock().standing(self.release, &loss.path, loss.digest)
     }
 
     /// Returns whether this release has given up a field on purpose, if no later release has it.
@@ -182,7 +178,7 @@ impl Checker {
         is_listed
             || is_of_earlier
                 && loss.kind == LossKind::Field
-                && !lock(&self.lineage).lists_removals(self.release)
+                && !self.lineage.lock().lists_removals(self.release)
     }
 
     /// Checks the commands that a peer of release `sender` wants to propose, and records their
@@ -192,7 +188,7 @@ impl Checker {
         payload: &Payload,
         sender: ReleaseId,
     ) -> Result<(), String> {
-        let is_later = lock(&self.lineage).follows(self.release, sender);
+        let is_later = self.lineage.lock().follows(self.release, sender);
         let mut shapes = BTreeSet::new();
         let mut losses = BTreeSet::new();
         for command in payload::parts(&payload.bytes, payload.is_group) {
@@ -248,7 +244,7 @@ impl Checker {
                 Standing::Default => {}
                 standing @ (Standing::Earlier | Standing::Unknown) => {
                     // Without a recorded default, an empty value most likely is one.
-                    let is_needed = !loss.is_empty || lock(&self.lineage).has_default(&loss.path);
+                    let is_needed = !loss.is_empty || self.lineage.lock().has_default(&loss.path);
                     if is_needed && !self.has_removed(&loss, standing == Standing::Earlier) {
                         return Err(CodecError(format!(
                             "this release would ignore `{}`, which another release has used. If \

@@ -10,7 +10,9 @@
 //!   stopped.
 
 use core::task::{Context, Poll, Waker};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::mailbox::timelines::Timelines;
@@ -44,14 +46,10 @@ pub(crate) fn apply_queue() -> (ApplySender, ApplyReceiver) {
     (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ApplySender {
     /// Queues a message, or drops it if the apply task has ended. The task reports why itself.
     pub(crate) fn send(&self, message: ApplyMsg) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if state.closed {
             return;
         }
@@ -74,7 +72,7 @@ impl ApplySender {
     ///
     /// That task takes its messages only while it holds the list, so they are entered in order.
     pub(crate) fn move_requests_to(&self, list: &mut WaitList) {
-        let mut messages = core::mem::take(&mut lock(&self.0).messages);
+        let mut messages = core::mem::take(&mut self.0.lock().messages);
         let mut has_notice = false;
         messages.retain_mut(|message| {
             let is_entered = message.enter_into(list);
@@ -84,7 +82,7 @@ impl ApplySender {
             !is_entered && !is_repeated
         });
 
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if !state.closed {
             state.messages = messages;
         }
@@ -93,7 +91,7 @@ impl ApplySender {
 
 impl Drop for ApplySender {
     fn drop(&mut self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.closed = true;
         let waker = state.waker.take();
         drop(state);
@@ -106,13 +104,13 @@ impl Drop for ApplySender {
 impl ApplyReceiver {
     /// Makes the next message wake the task, whatever its kind.
     pub(crate) fn wake_for_next(&self) {
-        lock(&self.0).wakes_for_all = true;
+        self.0.lock().wakes_for_all = true;
     }
 
     /// Appends all queued messages to `into`. Ready with `false` once none is left and the sender
     /// is gone.
     pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg>) -> Poll<bool> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if !state.messages.is_empty() {
             into.append(&mut state.messages);
             return Poll::Ready(true);
@@ -128,7 +126,7 @@ impl ApplyReceiver {
 
 impl Drop for ApplyReceiver {
     fn drop(&mut self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.closed = true;
         let messages = core::mem::take(&mut state.messages);
         // Dropping a message wakes its callers, which should not happen under the lock.

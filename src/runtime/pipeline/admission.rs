@@ -13,7 +13,9 @@
 
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::base::clock::Clock;
 use crate::runtime::pipeline::delay_limit::{DelayLimit, REQUESTS};
@@ -67,7 +69,7 @@ impl Delay {
     }
 
     fn limit(&self) -> MutexGuard<'_, DelayLimit> {
-        self.limit.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limit.lock()
     }
 }
 

@@ -13,8 +13,9 @@ use core::any::Any;
 use core::fmt;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::Slot;
 use tokio::sync::oneshot;
 use tokio::task::coop;
@@ -207,7 +208,7 @@ struct State<T> {
 
 impl<T> Channel<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn complete(&self, outcome: Outcome<T>) {

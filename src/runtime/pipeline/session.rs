@@ -12,8 +12,9 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClientId, RequestNumber, SessionId, SessionTtl, Time};
 use paxos_core::value::{Command, CommandKind};
 
@@ -61,7 +62,7 @@ impl Numbering {
     }
 
     fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.numbers.lock()
     }
 
     /// Restarts the numbering for a new session.

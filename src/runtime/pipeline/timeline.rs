@@ -10,9 +10,10 @@
 //! - A timeline holds nothing of a command, a query, a reply or an error's text.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos_core::ids::{ClientId, GroupId, ReplicaId, RequestNumber, SessionId, Slot};
 use paxos_core::value::{Command, CommandKind};
 use paxos_env::time;
@@ -170,7 +171,7 @@ impl Timeline {
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Record) -> T) -> Option<T> {
         #[cold]
         fn locked<T>(record: &Mutex<Record>, change: impl FnOnce(&mut Record) -> T) -> T {
-            change(&mut record.lock().unwrap_or_else(PoisonError::into_inner))
+            change(&mut record.lock())
         }
 
         self.0.as_deref().map(|record| locked(record, change))

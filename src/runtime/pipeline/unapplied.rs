@@ -9,8 +9,8 @@
 //! - The record is complete for every applied slot after `forgotten`, and answers for no other.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::Slot;
 
 use crate::types::error::StreamEnd;
@@ -39,7 +39,7 @@ impl Unapplied {
     }
 
     fn lock(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the ascending positions of a slot's unapplied commands.

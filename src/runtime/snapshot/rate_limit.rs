@@ -3,8 +3,9 @@
 //! Over any interval, at most one burst passes in excess of the rate.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use paxos_core::ids::Time;
 
 /// Admits a burst once the previous bursts have been paid for at the configured rate.
@@ -29,12 +30,12 @@ impl SharedRate {
     }
 
     pub(crate) fn bytes_per_second(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).bytes_per_second
+        self.0.lock().bytes_per_second
     }
 
     /// Books a burst after all those booked so far, and returns when it may pass.
     fn book(&self, bytes: usize, now: Time) -> Time {
-        let mut limiter = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.0.lock();
         let start = limiter.free_at.max(now);
         limiter.pass(bytes, now);
         start

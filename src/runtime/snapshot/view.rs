@@ -10,13 +10,14 @@ use core::task::{Context, Poll, Waker, ready};
 use core::time::Duration;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
 use std::thread::{self, Thread};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 use tokio::runtime::Handle;
@@ -93,10 +94,6 @@ impl View {
         Arc::new(Self { cursor: Mutex::new(cursor), runtime: Handle::try_current().ok() })
     }
 
-    fn cursor(&self) -> MutexGuard<'_, Cursor> {
-        self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Works on a request for one turn. Blocks on the disk.
     pub(crate) fn poll(
         &self,
@@ -104,7 +101,7 @@ impl View {
         waker: &Waker,
     ) -> Poll<Result<ViewReply, String>> {
         let _context = self.runtime.as_ref().map(Handle::enter);
-        let mut cursor = self.cursor();
+        let mut cursor = self.cursor.lock();
         let ViewRequest::Read { offset, len } = request else {
             cursor.window.clear();
             let end = cursor.hasher.len() + TURN_BYTES;
@@ -125,7 +122,7 @@ impl View {
     /// Drops the stream. Later requests fail with `cause`.
     pub(crate) fn close(&self, cause: String) {
         let _context = self.runtime.as_ref().map(Handle::enter);
-        self.cursor().source = Source::Closed(cause);
+        self.cursor.lock().source = Source::Closed(cause);
     }
 }
 

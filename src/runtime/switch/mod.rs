@@ -36,8 +36,9 @@ pub(crate) use self::port::{GroupLink, GroupPort};
 use core::fmt;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{GroupId, Incarnation};
 use paxos_core::membership::Member;
 use paxos_core::port::{Format, Released, Transport, TransportCounters};
@@ -106,7 +107,7 @@ impl Switch {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Routes frames and runs the timers. Ready when the transport has stopped or was closed.

@@ -6,8 +6,9 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::Time;
 
 /// The rate until one is measured: 10 Mbit/s, shared by two peers.
@@ -82,7 +83,7 @@ pub(crate) struct LinkLoad(Arc<Mutex<Totals>>);
 
 impl LinkLoad {
     fn lock(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn on_sent(&self, bytes: usize, now: Time) -> Position {

@@ -11,9 +11,10 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos_core::ids::{ClusterId, ReplicaId, Slot, Time};
 use paxos_env::fs;
 use tokio::sync::Semaphore;
@@ -149,35 +150,27 @@ impl Recorder {
         })
     }
 
-    fn lock_offer(&self) -> MutexGuard<'_, Option<Time>> {
-        self.offered_from.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets a check at or after `from` make the scheduled record.
     pub(crate) fn offer(&self, from: Time) {
-        *self.lock_offer() = Some(from);
+        *self.offered_from.lock() = Some(from);
     }
 
     pub(super) fn is_offered(&self, now: Time) -> bool {
-        self.lock_offer().is_some_and(|from| from <= now)
+        self.offered_from.lock().is_some_and(|from| from <= now)
     }
 
     /// Returns whether the caller is the one to make the offered record.
     pub(crate) fn claim(&self) -> bool {
-        self.lock_offer().take().is_some()
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, Arc<dyn Replayable>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.offered_from.lock().take().is_some()
     }
 
     pub(crate) fn state(&self) -> Arc<dyn Replayable> {
-        Arc::clone(&self.lock_state())
+        Arc::clone(&self.state.lock())
     }
 
     /// Follows the state machine that has replaced a damaged one.
     pub(super) fn set_state(&self, state: Arc<dyn Replayable>) {
-        *self.lock_state() = state;
+        *self.state.lock() = state;
     }
 
     fn file(&self) -> &'static str {
@@ -251,7 +244,7 @@ impl Recorder {
 
     /// Returns whether there is a state or a past to record.
     pub(crate) fn is_outdated(&self) -> bool {
-        let slot = self.lock_state().slot();
+        let slot = self.state.lock().slot();
         self.audit.standing(|standing| {
             (self.is_new(slot) || standing.has_past_to_record(slot)) && standing.may_be_recorded()
         })
@@ -272,7 +265,7 @@ impl Recorder {
         let restores = self.restores.fetch_add(1, Ordering::AcqRel) + 1;
         let past = NewPast { slot: Slot::ZERO, restores, past: Some(Past::default()) };
         let forget = move || {
-            let _writing = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = self.is_finished.lock();
             self.write_past(&past, Durability::New)
         };
         spawn_blocking(forget).await?
@@ -321,7 +314,7 @@ impl Recorder {
         past: Option<NewPast>,
         durability: Durability,
     ) -> io::Result<()> {
-        let is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_finished = self.is_finished.lock();
         if *is_finished || !self.audit.standing(Standing::may_be_recorded) {
             return Ok(());
         }
@@ -365,7 +358,7 @@ impl Recorder {
         let past = self.new_past();
         let capture = self.has_new_state().then(|| self.state().capture()).transpose();
         let stored = capture.and_then(|capture| self.store(capture, past, durability));
-        *self.is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_finished.lock() = true;
         stored
     }
 }

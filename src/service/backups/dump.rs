@@ -1,9 +1,10 @@
 //! The hook by which an application backs up its groups as one consistent dump.
 
 use std::error::Error;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use crate::operations::backup_store::{Download, Upload};
 
@@ -36,26 +37,22 @@ struct Registration {
 }
 
 impl DumpSlot {
-    fn lock(&self) -> MutexGuard<'_, Registration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the hook, unless there is one or the host has stopped.
     pub(crate) fn set(&self, dump: impl Dump) {
-        let mut registration = self.lock();
+        let mut registration = self.0.lock();
         if !registration.is_closed && registration.dump.is_none() {
             registration.dump = Some(Arc::new(dump));
         }
     }
 
     pub(super) fn get(&self) -> Result<Arc<dyn Dump>, &'static str> {
-        self.lock().dump.clone().ok_or("the application has not called `serve_dumps` yet")
+        self.0.lock().dump.clone().ok_or("the application has not called `serve_dumps` yet")
     }
 
     /// Drops the hook, and any that is set later.
     pub(crate) fn close(&self) {
         let closed = Registration { dump: None, is_closed: true };
         // Dropped after the lock, because that runs the application's code.
-        let _earlier = core::mem::replace(&mut *self.lock(), closed);
+        let _earlier = core::mem::replace(&mut *self.0.lock(), closed);
     }
 }

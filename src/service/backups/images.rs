@@ -2,11 +2,12 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use futures::stream::Fuse;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::codec::encode_snapshot_meta;
 use paxos_core::ids::GroupId;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -44,7 +45,7 @@ impl Default for OpenImages {
 
 impl OpenImages {
     fn queues(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Read>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 
     /// Returns a snapshot's next bytes, or none at its end.

@@ -31,8 +31,9 @@ mod take;
 mod volume;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 
 pub(super) use self::calls::answer_call;
@@ -97,7 +98,7 @@ impl Backups {
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 
     fn is_configured(&self, destination: &Destination) -> bool {

@@ -1,8 +1,9 @@
 //! Tells what each link to another member runs on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ReplicaId;
 use paxos_transport_quic::QuicHandle;
 
@@ -12,7 +13,7 @@ pub(crate) struct AdapterPeers(Arc<Mutex<BTreeSet<ReplicaId>>>);
 
 impl AdapterPeers {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<ReplicaId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -10,9 +10,10 @@
 use core::fmt;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::port::{
     Format, LoadRange, Loaded, Recovered, SnapshotReader, SnapshotStore, Storage, StorageError,
@@ -82,7 +83,7 @@ impl AdapterLog {
     }
 
     fn handles(&self) -> MutexGuard<'_, Handles> {
-        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handles.lock()
     }
 }
 

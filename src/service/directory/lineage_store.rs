@@ -4,8 +4,9 @@
 //!
 //! - A change is durable before any peer or decision sees it.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
 use paxos_env::time;
@@ -53,7 +54,7 @@ impl LineageStore {
 
     async fn apply(self, change: Box<dyn FnOnce(&mut Lineage) + Send>) -> Result<(), ServiceError> {
         blocking(move || {
-            let turn = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
+            let turn = self.directory.lock();
             let mut lineage = self.borrow().clone();
             change(&mut lineage);
 

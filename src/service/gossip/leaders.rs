@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use paxos_core::ids::{GroupId, ReplicaId};
 
 use crate::service::gossip::SharedTable;
@@ -54,11 +54,11 @@ impl LeaderHints {
                 *newest = claim.max(*newest);
             }
         }
-        *self.leaders.write().unwrap_or_else(PoisonError::into_inner) = leaders;
+        *self.leaders.write() = leaders;
     }
 
     pub(crate) fn find(&self, group: GroupId) -> Option<ReplicaId> {
-        let leaders = self.leaders.read().unwrap_or_else(PoisonError::into_inner);
+        let leaders = self.leaders.read();
         leaders.get(&group).map(|(_, host)| *host)
     }
 }

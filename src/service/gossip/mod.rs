@@ -9,12 +9,13 @@ mod addresses;
 mod leaders;
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::port::Format;
 use paxos_env::{random, time};
@@ -73,7 +74,7 @@ impl SharedTable {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn publish_load(&self, load: &[u8]) {

@@ -10,10 +10,11 @@
 use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Change;
 use paxos_core::pacing::Backoff;
@@ -39,7 +40,7 @@ pub(super) struct RebuildDelays(Mutex<BTreeMap<GroupId, Duration>>);
 
 impl RebuildDelays {
     pub(super) fn next(&self, group: GroupId) -> Duration {
-        let mut delays = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delays = self.0.lock();
         let delay = delays.entry(group).or_default();
         core::mem::replace(delay, (*delay * 4).clamp(RETRY_PAUSE_MIN, DELAY_MAX))
     }

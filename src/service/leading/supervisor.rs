@@ -5,10 +5,10 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::GroupId;
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
@@ -80,7 +80,7 @@ impl Supervisor {
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<u64, Problem>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock()
     }
 }
 

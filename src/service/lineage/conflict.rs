@@ -2,7 +2,7 @@
 
 use core::sync::atomic::Ordering;
 use core::time::Duration;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::future::join_all;
 use paxos_transport_quic::ControlEndpoint;
@@ -151,7 +151,7 @@ async fn report_idle_stop(
     let groups = state.groups.get()?;
     groups.host.stopped().await;
 
-    let links = groups.hosts.links_so_far.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let links = groups.hosts.links_so_far.lock().clone();
     dialer.first_lookup(&winner).await;
     let recovered = exchange::describe(dialer, &winner, None).await.ok()?;
     let recovered_at = millis_of_floor(recovered.lineage()?.round_floor);

@@ -26,8 +26,9 @@ pub(super) mod tokens;
 pub(super) mod verdict;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ClusterId;
 use paxos_core::membership::Membership;
 use tokio::sync::watch;
@@ -72,21 +73,17 @@ impl Disputes {
         }
     }
 
-    fn rivals(&self) -> MutexGuard<'_, Vec<Description>> {
-        self.rivals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn forget_rivals(&self) {
-        self.rivals().clear();
+        self.rivals.lock().clear();
         *self.stop_expected_since() = None;
     }
 
     fn stop_expected_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.stop_expected_since.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stop_expected_since.lock()
     }
 
     fn note_rival(&self, node: &Description) {
-        let mut rivals = self.rivals();
+        let mut rivals = self.rivals.lock();
         rivals.retain(|known| known.cluster() != node.cluster());
         rivals.insert(0, node.clone());
         rivals.truncate(RIVALS_MAX);
@@ -94,12 +91,12 @@ impl Disputes {
 
     /// Returns the node of `cluster` that was met last.
     pub(crate) fn rival(&self, cluster: ClusterId) -> Option<Description> {
-        self.rivals().iter().find(|node| node.cluster() == Some(cluster)).cloned()
+        self.rivals.lock().iter().find(|node| node.cluster() == Some(cluster)).cloned()
     }
 
     /// Records a membership of this cluster, and returns the newest so far.
     fn note_membership(&self, membership: &Membership) -> Membership {
-        let mut newest = self.newest_membership.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest_membership.lock();
         newest.take_if(|known| known.epoch() < membership.epoch());
         newest.get_or_insert_with(|| membership.clone()).clone()
     }

@@ -23,9 +23,10 @@ pub(super) mod transports;
 pub(super) mod voters;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ReplicaId;
 
 use crate::service::groups::any_replica::AnyReplica;
@@ -82,15 +83,15 @@ impl Members {
     }
 
     fn presence(&self) -> MutexGuard<'_, Presence> {
-        self.presence.lock().unwrap_or_else(PoisonError::into_inner)
+        self.presence.lock()
     }
 
     fn found_at(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, String>> {
-        self.found_at.lock().unwrap_or_else(PoisonError::into_inner)
+        self.found_at.lock()
     }
 
     pub(crate) fn callers(&self) -> MutexGuard<'_, BTreeMap<String, Description>> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.callers.lock()
     }
 
     fn note_caller(&self, address: String, description: Description) {

@@ -24,9 +24,10 @@ mod with_token;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::port::ClientLink;
 use paxos_env::time;
@@ -106,20 +107,16 @@ impl Routing {
         }
     }
 
-    fn hints(&self) -> MutexGuard<'_, BTreeMap<GroupId, Hint>> {
-        self.hints.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn older_hosts(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Instant>> {
-        self.older_hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.older_hosts.lock()
     }
 
     fn hint(&self, group: GroupId) -> Option<ReplicaId> {
-        self.hints().get(&group).map(|hint| hint.host)
+        self.hints.lock().get(&group).map(|hint| hint.host)
     }
 
     fn set_hint(&self, group: GroupId, host: ReplicaId, timed_out: Option<ReplicaId>) {
-        let mut hints = self.hints();
+        let mut hints = self.hints.lock();
         if hints.len() > HINTS_MAX {
             hints.clear();
         }

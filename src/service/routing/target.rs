@@ -5,10 +5,11 @@
 //! - A command goes from the local replica to the route only after it was rejected.
 
 use core::time::Duration;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use futures::future::Either;
+use parking_lot::RwLock;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_env::time;
 use tokio::time::timeout;
@@ -282,7 +283,7 @@ impl<M: StateMachine> Hosted<M> {
     }
 
     fn replica(&self) -> Option<Arc<Replica<M>>> {
-        let known = self.replica.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.replica.read().clone();
         if known.as_ref().is_some_and(|replica| replica.shared.closing() == Closing::No) {
             return known;
         }
@@ -290,7 +291,7 @@ impl<M: StateMachine> Hosted<M> {
         let node = running_node(&self.routing.state, self.group);
         let found = node.map(|node| Replica::new(Arc::clone(&node), node.client(), self.timeout));
         if known.is_some() || found.is_some() {
-            self.replica.write().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+            self.replica.write().clone_from(&found);
         }
         found
     }

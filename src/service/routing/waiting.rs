@@ -7,10 +7,11 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture, ready};
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use paxos_core::pacing::Backoff;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -275,7 +276,7 @@ impl<A: AppType> Group<A> {
         let target = Arc::clone(&self.target);
         let read = Arc::new(Mutex::new(read));
         let read = move |state: &A::State| {
-            let value = read.lock().unwrap_or_else(PoisonError::into_inner)(state);
+            let value = read.lock()(state);
             (value, A::changed(state))
         };
 

@@ -1,8 +1,9 @@
 //! The facts from which a node describes itself and its cluster to others.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ReplicaId;
 use paxos_core::port::Format;
 use paxos_env::time;
@@ -93,7 +94,7 @@ impl Discovery {
     }
 
     pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Returns the wall time, without the steps that the clock has made since the node started.

@@ -16,9 +16,10 @@ mod verdict;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{join, join_all, join3};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_env::fs;
@@ -83,7 +84,7 @@ impl Surveyor {
     }
 
     fn measured(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock()
     }
 
     /// Brings this node's share of the history up to date.

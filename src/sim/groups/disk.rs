@@ -5,8 +5,9 @@
 
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::output::LoadTicket;
@@ -107,7 +108,7 @@ impl SharedDisk {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Disk> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

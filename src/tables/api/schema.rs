@@ -7,9 +7,9 @@ use core::marker::PhantomData;
 use core::ops::Bound;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos_core::trace::Digest;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -235,7 +235,7 @@ impl Declared {
         value: &V,
     ) -> io::Result<NewRow> {
         let encode = || {
-            let mut guard = self.encoder();
+            let mut guard = self.encoder.lock();
             let encoder = &mut *guard;
             let mut key_bytes = core::mem::take(&mut encoder.key);
             key_bytes.extend(self.prefix);
@@ -282,10 +282,6 @@ impl Declared {
         })
     }
 
-    fn encoder(&self) -> MutexGuard<'_, Encoder> {
-        self.encoder.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Decodes a value. For a command, which may write it back, it must keep all its data.
     pub(crate) fn decode<V: Value>(&self, row: &Row, is_for_command: bool) -> io::Result<V> {
         let (value, may_lack_data) = stored::decode(&row.value).map_err(|error| {
@@ -304,7 +300,7 @@ impl Declared {
     /// Checks that writing `value` back would change `row` only in fields that may be dropped.
     fn check_kept<V: Value>(&self, row: &Row, value: &V) -> io::Result<()> {
         // With the same hash, any unknown fields held their defaults.
-        let outcome = stored::encode(value, &mut self.encoder().defaults, Vec::new());
+        let outcome = stored::encode(value, &mut self.encoder.lock().defaults, Vec::new());
         let (_, hash) = outcome.map_err(|error| self.error(error))?;
         if hash == row.hash {
             return Ok(());
@@ -339,7 +335,7 @@ impl Declared {
     /// Returns the row as a command would write it back.
     fn rewrite<V: Value>(&self, row: &Row) -> io::Result<Row> {
         let value: V = self.decode(row, true)?;
-        let outcome = stored::encode(&value, &mut self.encoder().defaults, Vec::new());
+        let outcome = stored::encode(&value, &mut self.encoder.lock().defaults, Vec::new());
         let (value, hash) = outcome.map_err(|error| self.error(error))?;
         Ok(Row { value: value.into(), hash })
     }

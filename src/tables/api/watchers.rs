@@ -1,9 +1,8 @@
 //! Wakes a waiter only when a table that it has read changes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A set of tables. Several may share a bit, which only causes a needless read.
@@ -42,18 +41,14 @@ impl Watchers {
         Self(Mutex::new(Changes { generation: 0, changed_at: [0; 64], waiting: Vec::new() }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Read it before taking the state that it stands for.
     pub(crate) fn generation(&self) -> u64 {
-        self.lock().generation
+        self.0.lock().generation
     }
 
     /// Call it after the state has changed.
     pub(crate) fn on_change(&self, written: TableSet) {
-        let changes = &mut *self.lock();
+        let changes = &mut *self.0.lock();
         changes.generation += 1;
         for position in positions(written) {
             changes.changed_at[position] = changes.generation;
@@ -64,7 +59,7 @@ impl Watchers {
     /// Waits until one of the tables has changed since `generation`.
     pub(crate) fn changed(&self, read: TableSet, generation: u64) -> BoxFuture<'static, ()> {
         let (sender, receiver) = oneshot::channel();
-        let changes = &mut *self.lock();
+        let changes = &mut *self.0.lock();
         if changes.waiting.len() == changes.waiting.capacity() {
             changes.waiting.retain(|(_, sender)| !sender.is_closed());
         }

@@ -1,11 +1,12 @@
 //! Replaces the tables with an image of tables, or with the state of an [`crate::App`].
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join;
 use futures::stream::{Fuse, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use paxos_core::ids::Slot;
 use redb::Durability;
 
@@ -94,7 +95,7 @@ fn import_app(
     let buffer_bytes = store.buffer_bytes;
     transaction.spill = Some(Box::new(move |state| {
         if state.weight() > buffer_bytes {
-            let mut database = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut database = shared.lock();
             *state = state.write(&state.changes(), &mut database, Durability::None)?;
             state.layers.push(Arc::default());
         }
@@ -105,7 +106,7 @@ fn import_app(
     let state = transaction.finish()?;
 
     let database = Arc::into_inner(database).expect("the transaction has ended");
-    let mut database = database.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut database = database.into_inner();
     state.write(&state.changes(), &mut database, Durability::None)?;
     store.install(database, slot, None)
 }

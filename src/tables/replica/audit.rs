@@ -9,10 +9,11 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::Slot;
 
 use crate::app::inspect::encode;
@@ -111,7 +112,7 @@ impl Audited {
     }
 
     fn current(&self) -> MutexGuard<'_, (Slot, Arc<Summary>)> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     pub(crate) fn update(&self, state: State) {

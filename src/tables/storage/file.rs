@@ -14,8 +14,9 @@
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering};
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use paxos_env::fs::File;
 
 use super::disk_reads::DiskReads;
@@ -55,10 +56,6 @@ impl Caches {
         let redb = (bytes / 8).max(REDB_BYTES_MIN).min(bytes / 2);
         Self { redb, checksums, pending, pages: bytes - bytes / 8 - checksums - pending - redb }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn damaged(why: impl Into<String>) -> io::Error {
@@ -141,11 +138,11 @@ impl PageFile {
 
     /// Releases the file, its lock and, if it was deleted, its space, although readers may remain.
     pub(crate) fn close(&self) {
-        *self.file.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.file.write() = None;
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.file.read().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.file.read().is_none()
     }
 
     /// Records a failure, and returns the first one, which later ones only follow from.
@@ -165,7 +162,7 @@ impl PageFile {
     }
 
     fn header(&self) -> MutexGuard<'_, Header> {
-        lock(&self.header)
+        self.header.lock()
     }
 
     fn sync_in_order(&self) -> io::Result<()> {
@@ -206,12 +203,12 @@ impl PageFile {
 
     /// A failure is recorded before the next caller's turn, which could take a partial write for damage.
     fn excluding_writers<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _writing = lock(&self.writing);
+        let _writing = self.writing.lock();
         self.unless_failed(work)
     }
 
     fn write_older(&self, file: &File, kept: usize) -> io::Result<()> {
-        let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
+        let pending = self.pending.read();
         let written = pending.older_than(kept);
         let mut joined = Vec::new();
         for run in written.chunk_by(|a, b| a / RUN_PAGES == b / RUN_PAGES) {
@@ -239,20 +236,20 @@ impl PageFile {
             for &page in run {
                 let content = pending.content(page);
                 checksums.of(page, 1).copy_from_slice(&checksum(page, content));
-                lock(&self.cache).on_written(page, content);
+                self.cache.lock().on_written(page, content);
             }
             file.write_all_at(checksums.of(first, count), locate(first).1)?;
         }
 
         drop(pending);
-        self.pending.write().unwrap_or_else(PoisonError::into_inner).remove(&written);
+        self.pending.write().remove(&written);
         Ok(())
     }
 
     fn write_run(&self, file: &File, first: u64, pages: &[u8]) -> io::Result<()> {
         for (content, page) in pages.chunks(PAGE_BYTES).zip(first..) {
-            let writing = lock(&self.writing);
-            let mut pending = self.pending.write().unwrap_or_else(PoisonError::into_inner);
+            let writing = self.writing.lock();
+            let mut pending = self.pending.write();
             pending.push(page, content);
             if pending.len() >= self.pending_pages_max {
                 drop((pending, writing));
@@ -264,7 +261,7 @@ impl PageFile {
 
     fn read_run(&self, file: &File, first: u64, out: &mut [u8]) -> io::Result<()> {
         let count = out.len() / PAGE_BYTES;
-        let pending = self.pending.read().unwrap_or_else(PoisonError::into_inner);
+        let pending = self.pending.read();
         let is_pending = pending.has_any(first, count);
         if is_pending && pending.read(first, out) {
             return Ok(());
@@ -273,7 +270,7 @@ impl PageFile {
         drop(pending);
         if is_pending {
             self.write_pending(file, 0)?;
-        } else if count == 1 && lock(&self.cache).read(first, out) {
+        } else if count == 1 && self.cache.lock().read(first, out) {
             return Ok(());
         }
 
@@ -281,14 +278,14 @@ impl PageFile {
         verify(first, out, self.checksums_around(file, first)?.of(first, count))?;
         self.note_used(first, count);
         if count == 1 {
-            lock(&self.cache).on_read(first, out);
+            self.cache.lock().on_read(first, out);
         }
         Ok(())
     }
 
     fn checksums_around(&self, file: &File, page: u64) -> io::Result<MutexGuard<'_, Checksums>> {
         let run = page / RUN_PAGES;
-        let mut checksums = lock(&self.checksums[run as usize % self.checksums.len()]);
+        let mut checksums = self.checksums[run as usize % self.checksums.len()].lock();
         if checksums.run.take() != Some(run) {
             checksums.bytes.resize(PAGE_BYTES, 0);
             self.reads
@@ -337,7 +334,7 @@ impl PageFile {
     }
 
     fn with<T>(&self, work: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
-        let file = self.file.read().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.read();
         self.unless_failed(|| file.as_ref().ok_or_else(closed).and_then(work))
     }
 
@@ -349,7 +346,7 @@ impl PageFile {
     }
 
     fn used(&self) -> MutexGuard<'_, Vec<u64>> {
-        lock(&self.used)
+        self.used.lock()
     }
 
     /// Splits redb's range into those that are contiguous in the file, and passes on the first page
@@ -470,7 +467,7 @@ impl redb::StorageBackend for Backend {
         self.0.with(|file| {
             self.0.write_pending(file, 0)?;
             // Waits for a scrub of the pages that are cut off.
-            let writing = lock(&self.0.writing);
+            let writing = self.0.writing.lock();
             if let Some((partial, beyond)) =
                 self.0.used().get_mut(pages as usize / 64..).and_then(<[u64]>::split_first_mut)
             {

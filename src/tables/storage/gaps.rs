@@ -9,9 +9,9 @@
 
 use core::ops::Range;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A scan that takes fewer steps over removed keys leaves no gap.
 pub(super) const STEPS_MIN: usize = 8;
@@ -42,7 +42,7 @@ fn around(ends: &Ends, key: &Bytes) -> Option<Range<Bytes>> {
 
 impl Gaps {
     fn lock(&self) -> MutexGuard<'_, Ends> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn around(&self, key: &Bytes) -> Option<Range<Bytes>> {
@@ -64,7 +64,7 @@ impl Gaps {
 
     /// Takes out a key that may now have a row, in a layer with this many changes.
     pub(super) fn exclude(&mut self, key: &Bytes, changes: usize) {
-        let ends = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let ends = self.0.get_mut();
         let Some(Range { start, end }) = around(ends, key) else { return };
 
         ends.remove(&start);
@@ -79,7 +79,7 @@ impl Gaps {
 
     /// Adds the gaps of a newer layer, whose changes this one has taken.
     pub(super) fn absorb(&self, newer: Self) {
-        for (start, end) in newer.0.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        for (start, end) in newer.0.into_inner() {
             self.insert(start..end);
         }
     }

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::database::{End, Reader};
 use super::rows::{self, Change, ROW, Row};
@@ -77,13 +78,9 @@ impl OpenCopy {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, io::Result<Progress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Moves on to the commit of `written`, which differs from the previous one in `changes`.
     pub(crate) fn follow(&self, changes: &[(Bytes, Change)], written: &Arc<Reader>) {
-        let mut guard = self.lock();
+        let mut guard = self.0.lock();
         if let Ok(progress) = &mut *guard
             && let Err(error) = progress.follow(changes, written)
         {
@@ -94,7 +91,7 @@ impl OpenCopy {
     /// Passes the next rows to `visit` for as long as it returns true, or for a limited number of
     /// keys. Returns whether any may be left. Blocks on the disk.
     pub(crate) fn read(&self, visit: &mut dyn FnMut(&[u8], &Row) -> bool) -> io::Result<bool> {
-        match &mut *self.lock() {
+        match &mut *self.0.lock() {
             Ok(progress) => progress.read(visit),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         }

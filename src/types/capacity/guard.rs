@@ -7,8 +7,10 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::{MemoryLimit, MemoryUsage, Shortage, system};
 
@@ -68,7 +70,7 @@ impl MemoryGuard {
 
     pub(crate) fn usage(&self) -> MemoryUsage {
         let Some(policy) = &self.policy else { return MemoryUsage::default() };
-        let mut policy = policy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut policy = policy.lock();
         let was_low = policy.is_low;
         policy.sample();
 

@@ -1,7 +1,9 @@
 //! The metrics that a program adds to those of its node.
 
 use core::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::types::metrics::Page;
 
@@ -19,11 +21,11 @@ impl fmt::Debug for Sources {
 
 impl Sources {
     pub(crate) fn add(&self, source: Source) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(source);
+        self.0.lock().push(source);
     }
 
     pub(crate) fn append_to(&self, page: &mut Page) {
-        let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sources = self.0.lock().clone();
         for source in sources {
             page.merge(source());
         }

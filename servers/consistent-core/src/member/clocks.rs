@@ -11,10 +11,11 @@
 //!   and since it became leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use paxos::low_level::node::Client;
 use paxos::operations::status::Leadership;
 use tokio::sync::watch;
@@ -70,13 +71,9 @@ impl Running {
 pub(crate) struct Clocks(Mutex<Running>);
 
 impl Clocks {
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates a lease's timer after a command on that lease. A new generation restarts the timer.
     pub(crate) fn update(&self, id: LeaseId, lease: Option<&Lease>) {
-        let mut running = self.running();
+        let mut running = self.0.lock();
         match lease {
             None => running.clear(id),
             Some(lease) => {
@@ -93,12 +90,12 @@ impl Clocks {
         let mut running = Running::default();
         let now = Instant::now();
         leases.for_each(|(id, lease)| running.set(id, Clock::begin(lease, now)));
-        *self.running() = running;
+        *self.0.lock() = running;
     }
 
     /// Restarts every timer with its full TTL.
     fn restart(&self, now: Instant) {
-        let mut running = self.running();
+        let mut running = self.0.lock();
         let clocks = std::mem::take(&mut *running).clocks;
         for (id, clock) in clocks {
             running.set(id, Clock { end: now.checked_add(clock.ttl), ..clock });
@@ -107,7 +104,7 @@ impl Clocks {
 
     /// Returns the expired leases, oldest first.
     fn expired(&self, now: Instant) -> Vec<(LeaseId, Generation)> {
-        let running = self.running();
+        let running = self.0.lock();
         let expired = running.ends.iter().take_while(|(end, _)| *end <= now).take(EXPIRE_BATCH_MAX);
         expired.map(|(_, id)| (*id, running.clocks[id].generation)).collect()
     }
@@ -115,7 +112,7 @@ impl Clocks {
     /// Returns a lease's remaining time on this node: zero if it has expired but is not yet
     /// revoked.
     pub(crate) fn remaining(&self, id: LeaseId) -> Option<Duration> {
-        let clock = *self.running().clocks.get(&id)?;
+        let clock = *self.0.lock().clocks.get(&id)?;
         let end = clock.end.map(|end| end.saturating_duration_since(Instant::now()));
         Some(end.unwrap_or(clock.ttl))
     }

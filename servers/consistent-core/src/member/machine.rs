@@ -3,10 +3,11 @@
 //! The published [`Summary`] always describes the state between two slots, never a partly applied
 //! one.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use paxos::types::cluster::Slot;
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
 use paxos::{StateMachine, async_trait};
@@ -112,7 +113,7 @@ impl Machine {
     }
 
     fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.lock()
     }
 
     fn publish(&self, store: &Store, applied: Slot) {

@@ -3,10 +3,11 @@
 //! Invariant: the published slot and hash describe the same state.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use paxos::types::cluster::Slot;
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
 use paxos::{StateMachine, async_trait};
@@ -57,11 +58,11 @@ pub(crate) struct Published(Arc<Mutex<Summary>>);
 
 impl Published {
     pub(crate) fn summary(&self) -> Summary {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     fn set(&self, summary: Summary) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = summary;
+        *self.0.lock() = summary;
     }
 }
 

@@ -9,9 +9,9 @@ pub(crate) mod sandbox;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::task::spawn_blocking;
 
@@ -137,20 +137,20 @@ impl Cache {
                 Err(Reply::Bulk(sha.into()))
             }
             ScriptCommand::Exists(shas) => {
-                let is_known = |sha: &Bytes| self.lock().texts.contains_key(&lowercase(sha));
+                let is_known = |sha: &Bytes| self.0.lock().texts.contains_key(&lowercase(sha));
                 Err(Reply::Array(
                     shas.iter().map(|sha| Reply::Integer(is_known(sha).into())).collect(),
                 ))
             }
             ScriptCommand::Flush => {
-                *self.lock() = Scripts::default();
+                *self.0.lock() = Scripts::default();
                 Err(Reply::OK)
             }
         }
     }
 
     async fn find_or_add(&self, sha: &str, text: Option<&[u8]>) -> Result<Bytes, Reply> {
-        if let Some(text) = self.lock().texts.get(sha) {
+        if let Some(text) = self.0.lock().texts.get(sha) {
             return Ok(text.clone());
         }
 
@@ -161,7 +161,7 @@ impl Cache {
         let text =
             checked.unwrap_or_else(|error| Err(format!("ERR {error}"))).map_err(Reply::Error)?;
 
-        let mut scripts = self.lock();
+        let mut scripts = self.0.lock();
         if scripts.texts.insert(sha.to_owned(), text.clone()).is_none() {
             scripts.order.push_back(sha.to_owned());
             scripts.bytes += text.len() + CACHE_ENTRY_BYTES;
@@ -173,9 +173,5 @@ impl Cache {
             scripts.bytes -= forgotten.len() + CACHE_ENTRY_BYTES;
         }
         Ok(text)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Scripts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,15 +2,14 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
-use std::sync::Mutex;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use paxos::sharding::clocks::{
     BoundedClock as _, ClockFault, ClockGuard, Interval, PeerReading, SystemClock, Timestamp,
 };
 
 use super::Options;
-use crate::store::lock;
 
 #[derive(Debug)]
 pub(super) struct Clock {
@@ -66,19 +65,19 @@ impl Clock {
 
     pub(super) fn checked_now(&self) -> Result<Interval, ClockFault> {
         let date = self.date();
-        self.guard.iter().try_for_each(|guard| lock(guard).check(self.elapsed(), date))?;
+        self.guard.iter().try_for_each(|guard| guard.lock().check(self.elapsed(), date))?;
         Ok(self.with_skip(date))
     }
 
     pub(super) fn is_steady(&self, date: Interval) -> bool {
-        self.guard.as_ref().is_some_and(|guard| lock(guard).is_steady(self.elapsed(), date))
+        self.guard.as_ref().is_some_and(|guard| guard.lock().is_steady(self.elapsed(), date))
     }
 
     /// Records a round of readings, which began at `start`. A step of the clock during the round
     /// therefore leaves it unchecked.
     pub(super) fn compare(&self, start: (Duration, Interval), readings: &[Option<PeerReading>]) {
         if let Some(guard) = &self.guard {
-            lock(guard).compare_peers(start.0, start.1, readings);
+            guard.lock().compare_peers(start.0, start.1, readings);
         }
     }
 }

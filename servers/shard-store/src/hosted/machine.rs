@@ -1,15 +1,15 @@
 //! Runs a [`Shard`] as a group's state machine.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::{StreamExt as _, stream};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use paxos::types::cluster::{GroupId, Slot};
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream};
 use paxos::{StateMachine, async_trait};
 
 use crate::shard::{Command, Query, Reply, Restore, Shard};
-use crate::store::lock;
 
 /// A shard, shared with the host so that reads need no request to the group.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Machine(Arc<RwLock<Shard>>);
 
 impl Machine {
     pub(super) fn state(&self) -> RwLockReadGuard<'_, Shard> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 }
 
@@ -28,16 +28,16 @@ pub(super) struct Machines(Arc<Mutex<BTreeMap<GroupId, Weak<RwLock<Shard>>>>>);
 impl Machines {
     pub(super) fn create(&self, group: GroupId) -> Machine {
         let machine = Machine::default();
-        lock(&self.0).insert(group, Arc::downgrade(&machine.0));
+        self.0.lock().insert(group, Arc::downgrade(&machine.0));
         machine
     }
 
     pub(super) fn forget_stopped(&self) {
-        lock(&self.0).retain(|_, shard| shard.strong_count() > 0);
+        self.0.lock().retain(|_, shard| shard.strong_count() > 0);
     }
 
     pub(super) fn find(&self, group: GroupId) -> Option<Machine> {
-        lock(&self.0).get(&group)?.upgrade().map(Machine)
+        self.0.lock().get(&group)?.upgrade().map(Machine)
     }
 }
 
@@ -49,7 +49,7 @@ impl StateMachine for Machine {
     type Answer = Reply;
 
     async fn apply(&mut self, batch: Batch<Command>) -> Vec<Reply> {
-        let mut shard = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = self.0.write();
         batch.commands.into_iter().map(|command| shard.apply(command)).collect()
     }
 
@@ -80,7 +80,7 @@ impl StateMachine for Machine {
             chunk.and_then(|chunk| restore.push(&chunk)).map_err(SnapshotError::Io)?;
         }
         let shard = restore.finish().map_err(SnapshotError::Io)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = shard;
+        *self.0.write() = shard;
         Ok(())
     }
 }

@@ -9,10 +9,11 @@ mod previous_release;
 mod recovered;
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{join_all, join4};
+use parking_lot::Mutex;
 use paxos::low_level::host::Host;
 use paxos::operations::status::Problem;
 use paxos::settings::Codec;
@@ -29,7 +30,7 @@ use crate::environment::Environment as _;
 use crate::handover::{Layout, Placer};
 use crate::key;
 use crate::overview::{self, Overview};
-use crate::store::{Store, lock};
+use crate::store::Store;
 use crate::vitals::Vitals;
 
 const MAP_KIND: &str = "shard-map";
@@ -150,7 +151,7 @@ impl Hosted {
                 self.report_problems();
                 self.report_shards_ahead();
                 let is_draining = self.service().host().is_some_and(Host::is_draining);
-                let vitals = lock(&self.vitals).clone();
+                let vitals = self.vitals.lock().clone();
                 self.service().publish_load(overview::load(&self.store, is_draining, &vitals));
                 sleep(REPORT_INTERVAL).await;
             }

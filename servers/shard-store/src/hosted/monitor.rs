@@ -13,7 +13,7 @@ use super::{CURRENT_READS, Hosted};
 use crate::environment::Environment as _;
 use crate::overview;
 use crate::shard::Shard;
-use crate::store::{AHEAD_MAX, lock};
+use crate::store::AHEAD_MAX;
 use crate::vitals::{self, Vitals};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ impl Hosted {
             let mut problems = self.service().probes().report().problems;
             problems.truncate(PROBLEMS_MAX);
             let (memory_bytes, disk) = usage;
-            *lock(&self.vitals) = Vitals {
+            *self.vitals.lock() = Vitals {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 level: CURRENT_READS,
                 memory_bytes,

@@ -5,10 +5,11 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use paxos::sharding::clocks::{ClockFault, Interval, PeerReading, Timestamp};
 use paxos::sharding::placement::{MAP_GROUP, MapCommand, ShardMap};
 use paxos::types::capacity::Shortage;
@@ -23,7 +24,6 @@ use super::previous_release::NOT_ROUTED;
 use super::{CURRENT_READS, MAP_KIND, SHARD_KIND};
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
-use crate::store::lock;
 
 /// The time that a shard has for a request, unless the network or the disks are slow.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -102,18 +102,18 @@ impl Network {
         let stretched = |shard: ShardGroup| {
             if factor == 1 { shard } else { shard.with_timeout(COMMAND_TIMEOUT * factor) }
         };
-        if let Some(shard) = lock(&self.shards).get(&group) {
+        if let Some(shard) = self.shards.lock().get(&group) {
             return Ok(stretched(shard.clone()));
         }
 
         let shard = Box::pin(self.service.group(group)).await.map_err(Failure::rejected)?;
         let shard = shard.with_timeout(COMMAND_TIMEOUT);
-        Ok(stretched(lock(&self.shards).entry(group).or_insert(shard).clone()))
+        Ok(stretched(self.shards.lock().entry(group).or_insert(shard).clone()))
     }
 
     /// Drops the handles of shards that were merged away.
     pub(super) fn forget_retired(&self) {
-        lock(&self.shards).retain(|group, _| self.service.placement(*group).is_some());
+        self.shards.lock().retain(|group, _| self.service.placement(*group).is_some());
         self.machines.forget_stopped();
     }
 

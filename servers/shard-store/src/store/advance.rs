@@ -6,7 +6,7 @@ use futures::channel::oneshot;
 use paxos::sharding::clocks::Timestamp;
 use paxos::types::cluster::GroupId;
 
-use super::{Store, lock};
+use super::Store;
 use crate::environment::{Environment, Failure};
 use crate::shard::Command;
 
@@ -23,7 +23,7 @@ impl<E: Environment> Store<E> {
         let (sender, done) = oneshot::channel();
         let is_first = {
             // A group has an entry while a task sends its commands.
-            let mut all = lock(&self.0.advances);
+            let mut all = self.0.advances.lock();
             let is_first = !all.contains_key(&group);
             let next = all.entry(group).or_default();
             next.to = next.to.max(to);
@@ -48,7 +48,7 @@ impl<E: Environment> Store<E> {
     }
 
     fn take_advances(&self, group: GroupId) -> Option<Advances> {
-        let mut all = lock(&self.0.advances);
+        let mut all = self.0.advances.lock();
         let next = all.get_mut(&group).map(mem::take).filter(|next| !next.waiting.is_empty());
         if next.is_none() {
             all.remove(&group);

@@ -21,9 +21,10 @@ use core::fmt;
 use core::pin::pin;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{Either, select};
+use parking_lot::Mutex;
 use paxos::core::pacing;
 use paxos::sharding::clocks::{Interval, Timestamp};
 use paxos::sharding::placement::{ShardMap, Span};
@@ -110,10 +111,6 @@ impl<E> fmt::Debug for Store<E> {
     }
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// One shard's part of a request, with the position of each of its operations in the request.
 type Routed = (GroupId, Part, Vec<usize>);
 
@@ -179,7 +176,7 @@ impl<E: Environment> Store<E> {
 
     /// Returns this host's copy of the map.
     pub fn map(&self) -> Arc<ShardMap> {
-        Arc::clone(&lock(&self.0.map))
+        Arc::clone(&self.0.map.lock())
     }
 
     /// Runs operations as one transaction, and returns their results in order. If they only read,
@@ -354,7 +351,7 @@ impl<E: Environment> Store<E> {
     }
 
     pub(crate) fn learn(&self, map: &ShardMap) {
-        let mut known = lock(&self.0.map);
+        let mut known = self.0.map.lock();
         if map.version() > known.version() {
             *known = Arc::new(map.clone());
         }
@@ -365,7 +362,7 @@ impl<E: Environment> Store<E> {
     }
 
     fn owner(&self, key: &[u8]) -> Result<GroupId, Setback> {
-        lock(&self.0.map).owner(key).ok_or_else(no_shards)
+        self.0.map.lock().owner(key).ok_or_else(no_shards)
     }
 
     /// Returns the shard that owns all of these keys, if one does.

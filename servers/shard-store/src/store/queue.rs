@@ -6,12 +6,12 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::channel::oneshot;
+use parking_lot::Mutex;
 use paxos::sharding::clocks::Timestamp;
 
-use super::lock;
 use crate::error::StoreError;
 use crate::key::Key;
 use crate::op::{Op, Outcome};
@@ -104,7 +104,7 @@ impl Queue {
         keys: impl Iterator<Item = &'a Key>,
     ) -> (Ticket, oneshot::Receiver<()>) {
         let (start, started) = oneshot::channel();
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.issued += 1;
         let number = state.issued;
 
@@ -125,14 +125,14 @@ pub(super) struct Ticket {
 impl Ticket {
     /// Returns a key that the ticket has had to wait for.
     pub(super) fn contended_key(&self) -> Option<Key> {
-        lock(&self.queue.0).entry(self.number).contended.clone()
+        self.queue.0.lock().entry(self.number).contended.clone()
     }
 
     /// Adds the ticket's request to a waiting ticket that shares a key and has room. If there is
     /// none, it returns this ticket, which now takes members itself.
     pub(super) fn combine(self, member: Member) -> Option<Self> {
         let bytes: usize = member.ops.iter().map(Op::bytes).sum();
-        let mut state = lock(&self.queue.0);
+        let mut state = self.queue.0.lock();
         let keys = || member.ops.iter().map(|op| &op.key);
         let other = keys().flat_map(|key| &state.lines[key].waiting).copied().find(|number| {
             let entry = &state.entries[number];
@@ -155,13 +155,13 @@ impl Ticket {
 
     /// Returns the members in their order of arrival. No more are added afterwards.
     pub(super) fn take_members(&self) -> Vec<Member> {
-        mem::take(&mut lock(&self.queue.0).entry(self.number).members)
+        mem::take(&mut self.queue.0.lock().entry(self.number).members)
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut state = lock(&self.queue.0);
+        let mut state = self.queue.0.lock();
         let entry = state.entries.remove(&self.number).unwrap_or_default();
         let mut next = BTreeSet::new();
         for key in &entry.keys {

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use paxos::types::cluster::GroupId;
 
 use super::read::unexpected;
-use super::{Backoff, Setback, Store, lock};
+use super::{Backoff, Setback, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
@@ -102,7 +102,7 @@ impl<E: Environment> Store<E> {
         self.0.env.spawn(Box::pin(async move {
             let resolved = store.retry(|_| store.try_resolve(id, verdict, &keys)).await;
             if resolved.is_ok() && matches!(verdict, Verdict::Committed(_)) {
-                lock(&store.0.finished).push((home, id));
+                store.0.finished.lock().push((home, id));
             }
         }));
     }
@@ -129,7 +129,7 @@ impl<E: Environment> Store<E> {
     /// Tells the homes of finished attempts. If that is lost, a sweep finishes them again.
     fn report_finished(&self) {
         let mut homes = BTreeMap::<_, Vec<_>>::new();
-        let finished = mem::take(&mut *lock(&self.0.finished));
+        let finished = mem::take(&mut *self.0.finished.lock());
         for (home, id) in finished {
             if let Ok(group) = self.owner(&home) {
                 homes.entry(group).or_default().push(id);
@@ -188,7 +188,7 @@ impl<E: Environment> Store<E> {
             && self.try_resolve(attempt.id, verdict, &keys).await.is_ok()
             && is_home
         {
-            lock(&self.0.finished).push((attempt.home, attempt.id));
+            self.0.finished.lock().push((attempt.home, attempt.id));
         }
     }
 }

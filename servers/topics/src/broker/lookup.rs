@@ -7,7 +7,7 @@
 //! - The copy is used for at most [`LEASE`] after such a read began, and a deleted name is not used
 //!   again for longer than that. So once a topic is recreated, no broker serves its predecessor.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use paxos::Consistency;
@@ -56,14 +56,14 @@ impl Broker {
 
     /// Returns the topics with every change made before the call, or `None` without a quorum.
     pub async fn current_topics(&self) -> Option<Arc<Topics>> {
-        if self.freshness().failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
+        if self.0.freshness.lock().failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return None;
         }
 
         let start = Instant::now();
         let topics = self.read(Consistency::Linearizable).await;
 
-        let mut freshness = self.freshness();
+        let mut freshness = self.0.freshness.lock();
         freshness.failed_at = topics.is_none().then(Instant::now);
         if topics.is_some() {
             freshness.lease_end = freshness.lease_end.max(Some(start + LEASE));
@@ -130,7 +130,7 @@ impl Broker {
         }
 
         if topics.get(topic).is_none()
-            && topics.deleted_in(topic) > self.freshness().settled_version
+            && topics.deleted_in(topic) > self.0.freshness.lock().settled_version
         {
             self.settle().await;
         }
@@ -202,16 +202,12 @@ impl Broker {
         let version = self.topics().version();
         sleep(SETTLING_TIME).await;
 
-        let mut freshness = self.freshness();
+        let mut freshness = self.0.freshness.lock();
         freshness.settled_version = freshness.settled_version.max(version);
     }
 
     pub(super) fn has_lease(&self) -> bool {
-        self.freshness().lease_end > Some(Instant::now())
-    }
-
-    fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.0.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.freshness.lock().lease_end > Some(Instant::now())
     }
 
     pub(super) async fn execute(&self, action: Action) -> Result<i64, Refusal> {
@@ -219,7 +215,7 @@ impl Broker {
             return refuse(ErrorCode::REQUEST_TIMED_OUT, "this broker has not joined its cluster");
         };
 
-        let settled_version = self.freshness().settled_version;
+        let settled_version = self.0.freshness.lock().settled_version;
         let command =
             Command { format: Format::V1, cluster: cluster.bits(), settled_version, action };
         let outcome = Box::pin(self.0.metadata.execute(command)).await;

@@ -8,10 +8,11 @@ mod metrics;
 mod peers;
 
 use std::path::{self, Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use paxos::settings::Codec;
 use paxos::types::cluster::ClusterId;
 use paxos::{AppNode, HostService, Kinds, ServiceError, Settings};

@@ -19,7 +19,6 @@ use super::in_sync::{Lagging, Scanner};
 use crate::coordinator;
 use crate::kafka::MetadataBroker;
 use crate::metadata::Format;
-use crate::partition::lock;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const HOST_BYTES_MAX: usize = 253;
@@ -140,7 +139,7 @@ impl Broker {
             let report = postcard::to_stdvec(&report).expect("a report can be encoded");
             self.host().publish_load(report.into());
 
-            *lock(&self.partitions().low_disks) = self.low_disks();
+            *self.partitions().low_disks.lock() = self.low_disks();
             self.report_problems();
             self.host().publish_metrics(self.metrics());
             sleep(REPORT_INTERVAL).await;

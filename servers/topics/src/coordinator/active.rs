@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
+use parking_lot::Mutex;
 use paxos::types::cluster::Slot;
 use paxos::types::error::Rejection;
 use paxos::{App as _, ClientError, Consistency, Group};
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout};
 use super::additions::Progress;
 use super::{
     Caller, Change, Command, ConsumerGroups, Join, Leadership, Membership, Phase, Stage, Timers,
-    lock,
 };
 use crate::kafka::{ErrorCode, JoinGroupResponse};
 use crate::metadata::Topics;
@@ -73,7 +73,7 @@ impl Active {
 
     /// Lets a later request join with this id.
     pub(crate) fn expect_member(&self, member_id: String) {
-        lock(&self.pending_ids).put(member_id, ());
+        self.pending_ids.lock().put(member_id, ());
     }
 
     /// Joins a group, and waits until the next generation begins.
@@ -83,7 +83,7 @@ impl Active {
         mut join: Join,
         topics: Arc<Topics>,
     ) -> Result<JoinGroupResponse, ErrorCode> {
-        join.is_new |= lock(&self.pending_ids).pop(&join.member_id).is_some();
+        join.is_new |= self.pending_ids.lock().pop(&join.member_id).is_some();
         let caller = Caller {
             member_id: join.member_id.clone(),
             instance_id: join.profile.instance_id.clone(),
@@ -125,7 +125,7 @@ impl Active {
     }
 
     pub(crate) async fn leave(&self, group: &str, caller: &Caller) -> Result<(), ErrorCode> {
-        if lock(&self.pending_ids).pop(&caller.member_id).is_some() {
+        if self.pending_ids.lock().pop(&caller.member_id).is_some() {
             return Ok(());
         }
         let member_id = self.read_as(group, caller, Membership::identify).await?;
@@ -140,7 +140,7 @@ impl Active {
         caller: &Caller,
     ) -> Result<(), ErrorCode> {
         let has_orphans =
-            lock(&self.orphans).peek(group).is_some_and(|at| at.elapsed() < ORPHAN_GUARD);
+            self.orphans.lock().peek(group).is_some_and(|at| at.elapsed() < ORPHAN_GUARD);
         if caller.generation >= 0 || has_orphans {
             self.read_as(group, caller, |_, _| Ok(())).await?;
         }
@@ -169,7 +169,7 @@ impl Active {
 
     /// Restarts the caller's session timer.
     pub(crate) fn touch(&self, group: &str, caller: &Caller) {
-        lock(&self.timers).touch(group, &caller.member_id);
+        self.timers.lock().touch(group, &caller.member_id);
     }
 
     /// Changes a group, and wakes the requests that wait for it.
@@ -221,7 +221,7 @@ impl Active {
 
     pub(super) async fn advance_timers(&self, elapsed: Duration) -> Vec<(String, Change)> {
         let timers = Arc::clone(&self.timers);
-        let changes = self.read_local(move |state| lock(&timers).advance(state, elapsed));
+        let changes = self.read_local(move |state| timers.lock().advance(state, elapsed));
         changes.await.unwrap_or_default()
     }
 
@@ -251,7 +251,7 @@ impl Active {
         let caller = caller.clone();
         let answer = self.read(move |state| Some(read(state.membership(&name)?, &caller))).await?;
         if answer.is_none() && was_member {
-            lock(&self.orphans).put(group.to_owned(), Instant::now());
+            self.orphans.lock().put(group.to_owned(), Instant::now());
         }
         answer.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?
     }

@@ -12,9 +12,10 @@ mod state;
 mod tasks;
 mod timers;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use paxos::types::cluster::GroupId;
 use paxos::{HostService, Kinds};
 
@@ -56,15 +57,11 @@ impl Coordinator {
 
     /// Returns the latest leadership's coordinator, whose calls fail once that leadership has ended.
     pub(crate) fn active(&self) -> Result<Arc<Active>, ErrorCode> {
-        lock(&self.active).upgrade().ok_or(ErrorCode::NOT_COORDINATOR)
+        self.active.lock().upgrade().ok_or(ErrorCode::NOT_COORDINATOR)
     }
 
     /// Returns whether this broker knows that another one is the coordinator.
     pub(crate) fn is_elsewhere(&self) -> bool {
         self.host.leader_of(GROUP).is_some_and(|leader| Some(leader) != self.host.id())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

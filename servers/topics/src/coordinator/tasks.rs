@@ -13,7 +13,7 @@ use paxos::{Group, HostService};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{Active, Command, ConsumerGroups, GROUP, Leadership, Rewind, lock};
+use super::{Active, Command, ConsumerGroups, GROUP, Leadership, Rewind};
 use crate::broker::Broker;
 use crate::kafka::ErrorCode;
 use crate::metadata::Topics;
@@ -98,7 +98,7 @@ async fn coordinate(broker: Broker, group: Group<ConsumerGroups>, leadership: Le
     }
 
     let coordinator = broker.coordinator();
-    *lock(&coordinator.active) = Arc::downgrade(&active);
+    *coordinator.active.lock() = Arc::downgrade(&active);
     tokio::join!(
         run_timers(&active),
         expire_offsets(&active, coordinator.offsets_retention),

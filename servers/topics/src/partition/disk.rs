@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-
-use super::lock;
 
 /// Runs a limited number of blocking jobs at once, in their order of arrival.
 #[derive(Debug)]
@@ -77,16 +76,16 @@ impl Disk {
         key: u64,
         open: impl FnOnce() -> io::Result<File>,
     ) -> io::Result<Arc<File>> {
-        if let Some(file) = lock(&self.descriptors).get(&key) {
+        if let Some(file) = self.descriptors.lock().get(&key) {
             return Ok(Arc::clone(file));
         }
 
         let file = Arc::new(open()?);
-        let _evicted = lock(&self.descriptors).push(key, Arc::clone(&file));
+        let _evicted = self.descriptors.lock().push(key, Arc::clone(&file));
         Ok(file)
     }
 
     pub(super) fn close(&self, key: u64) {
-        let _closed = lock(&self.descriptors).pop(&key);
+        let _closed = self.descriptors.lock().pop(&key);
     }
 }

@@ -10,13 +10,13 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use parking_lot::{Mutex, RwLock};
 use paxos::StateDir;
 
 use super::disk::Disk;
-use super::lock;
 
 const EXTENSION: &str = "segment";
 const EIO: i32 = 5;
@@ -56,7 +56,7 @@ impl Directory {
 
     /// Runs a job that changes files, unless the directory is closed. Calls must not nest.
     pub(super) fn change<T>(&self, job: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _running = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let _running = self.changes.read();
         if self.is_closed() {
             return Err(io::Error::other("the replica has stopped"));
         }
@@ -171,7 +171,7 @@ impl SegmentFile {
     }
 
     pub(super) fn damage(&self) -> Option<Damage> {
-        lock(&self.damage).clone()
+        self.damage.lock().clone()
     }
 
     /// Has damage repaired. A read that failed for another reason, such as a lack of descriptors, can
@@ -190,7 +190,7 @@ impl SegmentFile {
     }
 
     fn mark_damaged(&self, cause: &io::Error, deletions: u64) {
-        let mut known = lock(&self.damage);
+        let mut known = self.damage.lock();
         if known.is_none() {
             self.directory.path.request_repair();
         } else if deletions == 0 {
@@ -228,7 +228,7 @@ impl SegmentFile {
 
         let is_covered =
             |known: &mut Damage| known.length <= length && known.deletions == deletions;
-        let repaired = lock(&self.damage).take_if(is_covered);
+        let repaired = self.damage.lock().take_if(is_covered);
         repaired.map(drop).ok_or_else(|| io::Error::other("the file changed during its repair"))
     }
 
@@ -240,7 +240,7 @@ impl SegmentFile {
         };
 
         self.length.store(length, Ordering::SeqCst);
-        if let Some(known) = lock(&self.damage).as_mut() {
+        if let Some(known) = self.damage.lock().as_mut() {
             known.length = length;
         }
         if found < length {

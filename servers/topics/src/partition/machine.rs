@@ -6,12 +6,13 @@
 //! - Checkpoints run one at a time, in order. After one has failed, all later ones fail.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt};
+use parking_lot::Mutex;
 use paxos::types::cluster::Slot;
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateFiles};
 use paxos::{StateDir, StateMachine, async_trait};
@@ -27,7 +28,7 @@ use super::manifest::{self, Manifest, State};
 use super::producers::Producers;
 use super::repair::Files;
 use super::segment::Segment;
-use super::{WRITE_BACK_BYTES, image, lock};
+use super::{WRITE_BACK_BYTES, image};
 use crate::records::Header;
 use crate::timeline::{Timeline, Timelines};
 
@@ -55,7 +56,7 @@ impl View {
         let elapsed = self.clock_seen_at.elapsed().as_millis() as u64;
         let clock = clock_min.max(self.clock.saturating_add(elapsed));
         self.log.retained_from(expiry, clock) > self.log.bounds.start_offset
-            || lock(&self.producers).has_expired(expiry, clock)
+            || self.producers.lock().has_expired(expiry, clock)
     }
 }
 
@@ -107,7 +108,7 @@ impl Partition {
     fn state(&self) -> State {
         State {
             layout: self.view.log.layout(),
-            producers: lock(&self.view.producers).clone(),
+            producers: self.view.producers.lock().clone(),
             timelines: self.view.timelines.clone(),
             clock: self.view.clock,
             records_hash: self.records_hash,
@@ -124,7 +125,7 @@ impl Partition {
                 Command::Append(append) => self.append(append).await?,
                 Command::Expire(timeline, expiry) => {
                     self.enter(timeline);
-                    lock(&self.view.producers).expire(&expiry, self.view.clock);
+                    self.view.producers.lock().expire(&expiry, self.view.clock);
                     self.delete_below(self.view.log.retained_from(&expiry, self.view.clock))
                 }
                 Command::DeleteBelow(offset) => self.delete_below(offset),
@@ -153,7 +154,7 @@ impl Partition {
         let View { log, timelines, producers, clock, .. } = &mut self.view;
         if timelines.is_new(timeline) && *timelines != Timelines::default() {
             log.reset_age(*clock);
-            lock(producers).allow_gaps(*clock);
+            producers.lock().allow_gaps(*clock);
         }
         timelines.enter(timeline, log.bounds.end_offset);
     }
@@ -164,7 +165,7 @@ impl Partition {
             return Ok(Reply::WrongOffset);
         }
         self.enter(append.timeline);
-        lock(&self.view.producers).inherit(append.inherited_producers_below);
+        self.view.producers.lock().inherit(append.inherited_producers_below);
 
         let clock = self.view.clock;
         let mut outcomes = Vec::with_capacity(append.batches.len());
@@ -173,7 +174,7 @@ impl Partition {
             let mut header = Header::parse(&batch).expect("the codec has parsed it");
             header.base_offset = end_offset;
 
-            let outcome = lock(&self.view.producers).admit(&header, clock);
+            let outcome = self.view.producers.lock().admit(&header, clock);
             if outcome == Ok(end_offset) {
                 let words = [end_offset.cast_unsigned(), header.checksum.into()];
                 self.records_hash = hash(self.records_hash, &words);
@@ -329,7 +330,7 @@ impl StateMachine for Partition {
     fn digest(&self) -> Option<StateDigest> {
         let View { log, producers, clock, .. } = &self.view;
         let start_offset = log.bounds.start_offset.cast_unsigned();
-        let words = [start_offset, log.bytes(), lock(producers).len() as u64, *clock];
+        let words = [start_offset, log.bytes(), producers.lock().len() as u64, *clock];
         Some(StateDigest(hash(self.records_hash, &words)))
     }
 

@@ -12,10 +12,10 @@ use paxos::storage::atomic::{Access, Fsync, write_atomically};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::checksum;
 use super::files::{Directory, damage, is_loss};
 use super::log::{Layout, Log};
 use super::producers::Producers;
-use super::{checksum, lock};
 use crate::timeline::Timelines;
 
 const VERSION: u8 = 1;
@@ -48,7 +48,7 @@ impl Manifest {
             Ok(bytes) => {
                 // The last process may have died between renaming it and syncing the directory.
                 directory.sync()?;
-                lock(&directory.manifest).clone_from(&bytes);
+                directory.manifest.lock().clone_from(&bytes);
                 decode(&bytes, &path)
             }
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -77,7 +77,7 @@ impl Manifest {
     }
 
     fn replace(&self, directory: &Directory) -> io::Result<()> {
-        let mut bytes = lock(&directory.manifest);
+        let mut bytes = directory.manifest.lock();
         *bytes = encode(self);
         write(directory, &bytes)
     }
@@ -95,7 +95,7 @@ fn write(directory: &Directory, bytes: &[u8]) -> io::Result<()> {
 
 /// Returns whether the file still has the bytes that were last written to it.
 pub(super) fn is_intact(directory: &Directory) -> io::Result<bool> {
-    let expected = lock(&directory.manifest);
+    let expected = directory.manifest.lock();
     match fs::read(path(directory)) {
         Err(error) if is_loss(&error) => Ok(false),
         found => Ok(found? == *expected),
@@ -104,7 +104,7 @@ pub(super) fn is_intact(directory: &Directory) -> io::Result<bool> {
 
 /// Writes those bytes again.
 pub(super) fn repair(directory: &Directory) -> io::Result<()> {
-    directory.change(|| write(directory, &lock(&directory.manifest)))
+    directory.change(|| write(directory, &directory.manifest.lock()))
 }
 
 /// Removes all that was written after the manifest from which `log` was made. Reads no records.

@@ -22,11 +22,12 @@ mod segment;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use paxos::types::cluster::{GroupId, ReplicaId};
 use paxos::{HostService, Kinds, StateDir};
 use tokio::sync::Semaphore;
@@ -164,7 +165,7 @@ impl Partitions {
     /// Closes the files of stopped replicas, which takes a while if the files were deleted.
     async fn release_stopped(&self) {
         let mut stopped = Vec::new();
-        lock(&self.replicas).retain(|_, replica| {
+        self.replicas.lock().retain(|_, replica| {
             let is_running = replica.is_running();
             if !is_running {
                 stopped.push(Arc::clone(replica));
@@ -180,7 +181,7 @@ impl Partitions {
     /// Returns whether this broker and a majority of a partition's replicas have space for records.
     /// The space that is left must keep a quorum able to delete some.
     pub(crate) fn has_space(&self, host: &HostService, group: GroupId) -> bool {
-        let low_disks = lock(&self.low_disks).clone();
+        let low_disks = self.low_disks.lock().clone();
         let has_majority = |voters: &[ReplicaId]| {
             voters.iter().filter(|voter| !low_disks.contains(voter)).count() > voters.len() / 2
         };
@@ -193,7 +194,7 @@ impl Partitions {
     /// Returns this broker's replica of a partition, if that is the leader.
     pub(crate) async fn leader(&self, host: &HostService, group: GroupId) -> Option<Arc<Replica>> {
         let group = host.current_id(group);
-        let known = lock(&self.replicas).get(&group).cloned();
+        let known = self.replicas.lock().get(&group).cloned();
         if let Some(replica) = known.filter(|replica| replica.is_running()) {
             return replica.is_leader().then_some(replica);
         }
@@ -203,16 +204,11 @@ impl Partitions {
 
         // Concurrent callers must end up with the same queue.
         let attached = Arc::new(Box::pin(Replica::attach(host, group)).await?);
-        let mut replicas = lock(&self.replicas);
+        let mut replicas = self.replicas.lock();
         let replica = replicas.entry(group).or_insert_with(|| Arc::clone(&attached));
         if !replica.is_running() {
             *replica = attached;
         }
         Some(Arc::clone(replica))
     }
-}
-
-/// Locks a mutex. A panic stops only its own replica, and must not spread to the others.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,10 +4,11 @@
 //! sent behind a failed one must therefore be refused earlier, or they would overtake it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::lock;
+use parking_lot::Mutex;
+
 use super::producers::is_after;
 use crate::records::Header;
 
@@ -44,7 +45,7 @@ pub(crate) struct Position {
 impl Position {
     /// Returns false if the batch is behind a gap. The retry of the missing batch closes the gap.
     pub(super) fn admit(&self) -> bool {
-        let mut gaps = lock(&self.pipeline.0);
+        let mut gaps = self.pipeline.0.lock();
         if self.is_behind(gaps.get(&self.stream)) {
             return false;
         }
@@ -53,7 +54,7 @@ impl Position {
     }
 
     pub(crate) fn record_gap(&self) {
-        let mut gaps = lock(&self.pipeline.0);
+        let mut gaps = self.pipeline.0.lock();
         if gaps.len() >= GAPS_MAX {
             gaps.pop_first();
         }

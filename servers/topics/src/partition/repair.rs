@@ -11,18 +11,18 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos::types::machine::{DamagedPart, RepairStep, Scrubbed, StateFiles};
 use tokio::sync::watch;
 
 use super::files::Damage;
 use super::log::Log;
 use super::machine::View;
+use super::manifest;
 use super::segment::{Cursor, Segment, Summary};
-use super::{lock, manifest};
 
 const VERSION: u8 = 1;
 const STEP_BYTES: usize = 512 << 10;
@@ -137,7 +137,7 @@ impl StateFiles for Files {
             Some(DamagedPart { id: file.key, cause: file.damage()?.cause })
         };
         let mut parts: Vec<_> = log.readable().filter_map(part).collect();
-        lock(&self.scans).retain(|id, _| parts.iter().any(|part| part.id == *id));
+        self.scans.lock().retain(|id, _| parts.iter().any(|part| part.id == *id));
 
         if self.is_manifest_damaged.load(Ordering::Relaxed) {
             let path = manifest::path(&log.directory);
@@ -162,12 +162,12 @@ impl StateFiles for Files {
         let is_current = |scan: &Scan| {
             scan.deletions == damage.deletions && scan.summary.bytes <= segment.summary.bytes
         };
-        let scan = lock(&self.scans).remove(&part).filter(is_current);
+        let scan = self.scans.lock().remove(&part).filter(is_current);
         let mut scan = scan.unwrap_or_else(|| Scan::new(segment, &damage));
 
         let step = log.directory.change(|| scan.advance(segment, reply))?;
         if step != RepairStep::Done {
-            lock(&self.scans).insert(part, scan);
+            self.scans.lock().insert(part, scan);
         }
         Ok(step)
     }

@@ -1,8 +1,8 @@
 //! This broker's replica of a partition, as the request handlers use it.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use paxos::low_level::node::Client;
 use paxos::operations::status::Leadership;
 use paxos::types::cluster::{GroupId, Slot};
@@ -11,7 +11,6 @@ use paxos::{ClientError, Consistency, HostService};
 use tokio::sync::watch;
 
 use super::command::{Command, Reply};
-use super::lock;
 use super::log::{Bounds, Log};
 use super::machine::{Partition, View};
 use super::writer::Queue;
@@ -98,14 +97,14 @@ impl Replica {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
-        *lock(&self.confirmed) = Some(leadership);
+        *self.confirmed.lock() = Some(leadership);
         Ok(())
     }
 
     /// Passes one barrier per leadership, so that a new leader never reports a lower end offset.
     pub(crate) async fn catch_up(&self) -> Result<(), ErrorCode> {
         let leadership = *self.leadership.borrow();
-        if *lock(&self.confirmed) == Some(leadership) && self.is_leader() {
+        if *self.confirmed.lock() == Some(leadership) && self.is_leader() {
             return Ok(());
         }
         self.barrier().await

@@ -8,14 +8,15 @@
 
 use std::io::{self, IoSlice};
 use std::iter;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::expiry::LastWrite;
 use super::files::{SegmentFile, damage};
-use super::{BATCH_BYTES_MAX, checksum, lock};
+use super::{BATCH_BYTES_MAX, checksum};
 use crate::records::{self, HEADER_BYTES, Header};
 
 const INDEX_INTERVAL: u64 = 32 << 10;
@@ -139,7 +140,7 @@ impl Segment {
 
     /// Returns a copy of the index, unless the segment is sealed.
     pub(super) fn active_index(&self) -> Option<Vec<u8>> {
-        self.index.as_ref().map(|index| lock(index)[..self.index_bytes()].to_vec())
+        self.index.as_ref().map(|index| index.lock()[..self.index_bytes()].to_vec())
     }
 
     /// Gives the batches their offsets, and writes them with one vectored write.
@@ -152,7 +153,7 @@ impl Segment {
         for (header, batch) in batches {
             prefixes.push(prefix(batch, summary.end_offset));
             if let Some(entry) = summary.add(header) {
-                lock(index).extend(entry);
+                index.lock().extend(entry);
             }
             summary.last_write = LastWrite { clock, timestamp: header.max_timestamp };
         }
@@ -193,7 +194,7 @@ impl Segment {
     fn entry(&self, number: usize) -> io::Result<IndexEntry> {
         let start = number * ENTRY_BYTES;
         if let Some(index) = &self.index {
-            return self.decode_entry(&lock(index)[start..][..ENTRY_BYTES]);
+            return self.decode_entry(&index.lock()[start..][..ENTRY_BYTES]);
         }
         self.decode_entry(&self.file.read(self.summary.bytes + start as u64, ENTRY_BYTES)?)
     }

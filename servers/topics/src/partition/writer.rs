@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::command::{Append, Command, Reply, Rolling};
 use super::replica::Replica;
-use super::{BATCH_BYTES_MAX, LogConfig, Position, lock};
+use super::{BATCH_BYTES_MAX, LogConfig, Position};
 use crate::kafka::ErrorCode;
 
 /// A command misses the end offset only if one that was given up, or another leader's, got in first.
@@ -73,7 +73,7 @@ impl Replica {
         let (outcome_tx, outcome_rx) = oneshot::channel();
 
         let waiting = Waiting { batch, config, position, outcome_tx };
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if !waiting.position.as_ref().is_none_or(Position::admit) {
             waiting.finish(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
             return outcome_rx;
@@ -88,11 +88,11 @@ impl Replica {
 
     async fn write_queued(self: Arc<Self>) {
         loop {
-            let mut taken = lock(&self.queue).take();
+            let mut taken = self.queue.lock().take();
             let Some(config) = taken.last().map(|newest| newest.config) else { return };
 
             let outcomes = self.replicate(&taken, config).await;
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             let outcomes = outcomes.unwrap_or_else(|code| {
                 // Later batches must not overtake those that the producers will send again.
                 let mut outcomes = vec![Err(code); taken.len()];

@@ -9,7 +9,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -167,7 +166,7 @@ impl<'a> Connection<'a> {
     /// Logs why the connection is closed, because the protocol cannot tell the client.
     fn reject(self, error: DecodeError) -> io::Error {
         self.server.broker.traffic().invalid_requests.fetch_add(1, Ordering::Relaxed);
-        let due = self.server.warnings.lock().unwrap_or_else(PoisonError::into_inner).count();
+        let due = self.server.warnings.lock().count();
         if let Some(total) = due {
             let client = self.peer.map(tracing::field::display);
             tracing::warn!(client, total, %error, "closing a connection after an invalid request");

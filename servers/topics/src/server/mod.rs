@@ -3,10 +3,11 @@
 mod connection;
 mod memory;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use paxos::process::acceptor::{Acceptor, Throttle};
 use paxos::process::tls::{Socket, Tls};
 use paxos::process::{Port, monitor};

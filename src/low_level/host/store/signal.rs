@@ -1,7 +1,8 @@
 //! Wakes the store's idle workers: threads in a real process, and tasks in a simulated one.
 
 use core::time::Duration;
-use std::sync::{Condvar, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct Signal {
@@ -21,15 +22,9 @@ impl Signal {
     }
 
     /// Blocks until a notification or the timeout, with `guard` unlocked.
-    pub(super) fn wait<'a, T>(
-        &self,
-        guard: MutexGuard<'a, T>,
-        timeout: Option<Duration>,
-    ) -> MutexGuard<'a, T> {
-        let Some(timeout) = timeout else {
-            return self.threads.wait(guard).unwrap_or_else(PoisonError::into_inner);
-        };
-        self.threads.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner).0
+    pub(super) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>, timeout: Option<Duration>) {
+        let Some(timeout) = timeout else { return self.threads.wait(guard) };
+        self.threads.wait_for(guard, timeout);
     }
 
     /// Like [`Signal::wait`]. It needs no lock, because a simulated process has only one thread.

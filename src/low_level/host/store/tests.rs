@@ -8,11 +8,11 @@ mod permits;
 mod snapshots;
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::mpsc as std_mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos_core::agreement::MembershipDigest;
 use paxos_core::durable::{Durable, Write, WriteBatch};
 use paxos_core::ids::{ClientId, Epoch, LogClock, RequestNumber, Slot};
@@ -162,7 +162,7 @@ impl Storage for Gated {
     }
 
     fn groups_to_trim(&self, _: u64) -> Vec<GroupId> {
-        lock(&self.pinning).clone()
+        self.pinning.lock().clone()
     }
 }
 

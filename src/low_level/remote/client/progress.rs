@@ -7,8 +7,9 @@
 
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::coop;
 
 use crate::low_level::remote::wire::Outcome;
@@ -54,7 +55,7 @@ impl Progress {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the call's one channel for its outcome.
@@ -155,7 +156,7 @@ pub(super) struct Spares(Mutex<Vec<Progress>>);
 
 impl Spares {
     fn lock(&self) -> MutexGuard<'_, Vec<Progress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the state of a new call.

@@ -12,10 +12,11 @@ mod tracking;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{GroupId, SessionTtl};
 use paxos_core::pacing::Backoff;
 use paxos_env::time;
@@ -95,7 +96,7 @@ impl Sessions {
 
     /// Returns a channel to `group`. Its session is opened by the first command.
     pub(crate) fn channel(&self, group: GroupId, route: Arc<dyn Route>) -> Arc<RoutedChannel> {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         if groups.len().is_multiple_of(IDLE_GROUPS_MAX) && !groups.contains_key(&group) {
             groups.retain(|_, session| Arc::strong_count(session) > 1);
         }
@@ -127,7 +128,7 @@ struct GroupSession {
 
 impl GroupSession {
     fn state(&self) -> MutexGuard<'_, Session> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Allocates a request number, if the session is open.

@@ -9,11 +9,12 @@ use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) struct FutureSet<F> {
     entries: Vec<Entry<F>>,
@@ -40,7 +41,7 @@ struct Woken {
 
 impl Woken {
     fn indexes(&self) -> MutexGuard<'_, VecDeque<usize>> {
-        self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.indexes.lock()
     }
 }
 

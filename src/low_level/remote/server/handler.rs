@@ -3,11 +3,12 @@
 use core::future::{pending, poll_fn};
 use core::pin::pin;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -40,7 +41,7 @@ struct Runners<'a>(Mutex<Vec<Box<dyn Runner + 'a>>>);
 
 impl<'a> Runners<'a> {
     fn idle(&self) -> MutexGuard<'_, Vec<Box<dyn Runner + 'a>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn take(&self, executor: &'a dyn Executor) -> Option<Box<dyn Runner + 'a>> {

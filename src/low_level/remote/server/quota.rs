@@ -1,10 +1,11 @@
 //! Limits the links and new sessions of remote clients, per key.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::GroupId;
 use paxos_core::membership::KeyPin;
 use paxos_env::time;
@@ -35,9 +36,8 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Locks the map, ignoring poisoning.
     fn by_key(&self) -> MutexGuard<'_, BTreeMap<Option<KeyPin>, KeyUsage>> {
-        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_key.lock()
     }
 
     /// Returns the number of open links.

@@ -10,7 +10,7 @@ mod trust;
 use core::ops::Range;
 use core::time::Duration;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -19,6 +19,7 @@ use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use self::client::{Client, ClientCache};
@@ -52,7 +53,7 @@ impl Bucket {
 
     async fn client(&self) -> io::Result<Arc<Client>> {
         let clients = Arc::clone(&self.clients);
-        offload(move || clients.lock().unwrap_or_else(PoisonError::into_inner).current()).await
+        offload(move || clients.lock().current()).await
     }
 
     async fn client_for(&self, body: Bytes) -> io::Result<AmazonS3> {

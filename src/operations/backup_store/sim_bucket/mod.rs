@@ -7,10 +7,11 @@ mod requests;
 use core::cell::RefCell;
 use core::fmt;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ClusterId;
 use paxos_core::sim::Rng;
 
@@ -235,7 +236,7 @@ impl SimBucket {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

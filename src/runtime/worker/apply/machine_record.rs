@@ -10,11 +10,12 @@
 
 use core::time::Duration;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
 use paxos_core::ids::{Slot, Time};
 use paxos_core::port::Format;
 use paxos_core::value::Level;
@@ -69,10 +70,6 @@ enum Next {
     Never,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RecordFile {
     /// Returns the stored record, unless this executable has made it. Blocks on the disk.
     fn load(&self) -> io::Result<Option<(Slot, u8, Bytes)>> {
@@ -80,14 +77,14 @@ impl RecordFile {
         let Some((program, [kind, content @ ..])) = bytes.split_first_chunk() else {
             return Err(self.files.damaged(MACHINE_FILE));
         };
-        *lock(&self.slot) = slot;
+        *self.slot.lock() = slot;
         let is_own = (self.program)() == Some(u64::from_le_bytes(*program));
         Ok((!is_own).then(|| (slot, *kind, bytes.slice_ref(content))))
     }
 
     /// Blocks on the disk. A record that a power loss has torn fails its checksum.
     fn store(&self, slot: Slot, kind: u8, content: &[u8]) -> io::Result<()> {
-        let mut stored = lock(&self.slot);
+        let mut stored = self.slot.lock();
         if slot > *stored {
             let program = (self.program)().unwrap_or(0).to_le_bytes();
             self.files.write(
@@ -179,7 +176,7 @@ impl Untyped {
         let Some(record) = self.machine_record.as_ref().filter(|record| record.has_changed) else {
             return;
         };
-        let next = *lock(&record.file.next);
+        let next = *record.file.next.lock();
         match next {
             Next::At(at) if at <= self.inbox.clock.now() => {
                 if let Some(storing) = self.begin_machine_record().await {
@@ -215,7 +212,7 @@ impl Untyped {
         // A replay may not have reached the stored record, which is then the better one.
         if !core::mem::take(&mut record.has_changed)
             || slot < self.recorded_slot
-            || matches!(*lock(&file.next), Next::Never)
+            || matches!(*file.next.lock(), Next::Never)
             || self.machine.applied() > Slot::ZERO
         {
             return None;
@@ -233,11 +230,11 @@ impl Untyped {
         };
         let captured: Result<Result<_, SnapshotError>, _> = self.inbox.drive(capture).await;
         if matches!(captured, Ok(Err(SnapshotError::NotSupported))) {
-            *lock(&file.next) = Next::Never;
+            *file.next.lock() = Next::Never;
         }
         // Ordinary snapshots report any other failure.
         let (kind, collecting) = captured.ok()?.ok()?;
-        *lock(&file.next) = Next::AfterCurrent;
+        *file.next.lock() = Next::AfterCurrent;
 
         Some(Box::pin(async move {
             let content = collecting.await;
@@ -259,7 +256,7 @@ impl Untyped {
                 }
                 Err(_) => {}
             }
-            *lock(&file.next) = next;
+            *file.next.lock() = next;
         }))
     }
 
@@ -286,7 +283,7 @@ impl Untyped {
         }
         if differs {
             tracing::warn!(slot = slot.number(), "accepted a replay that changed the state");
-            *lock(&file.slot) = Slot::ZERO;
+            *file.slot.lock() = Slot::ZERO;
             self.note_unrecorded();
         }
         Ok(())

@@ -11,9 +11,10 @@ mod upkeep;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use paxos_core::ids::ClusterId;
 use paxos_core::pacing::Backoff;
 use tokio::sync::Notify;
@@ -106,7 +107,7 @@ impl Schedule<'_> {
 
     /// Records the latest error of some work, or its success, and reports the most urgent error.
     fn report(&self, work: Work, error: Option<String>) {
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = self.errors.lock();
         errors.remove(&work);
         errors.extend(error.map(|error| (work, error)));
 

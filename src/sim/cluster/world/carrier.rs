@@ -11,8 +11,8 @@ use paxos_transport_quic::StreamCarrier;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
+use super::Process;
 use super::network::{ListenerId, Network, SocketId};
-use super::{Process, lock};
 
 /// The seconds that Linux waits after each unanswered attempt to connect.
 const CONNECT_PAUSES: [u64; 7] = [1, 2, 4, 8, 16, 32, 64];
@@ -110,7 +110,7 @@ impl SimStream {
     fn record(&self, verb: &str, object: impl core::fmt::Display + core::hash::Hash) {
         let Self { process, id } = self;
         let world = process.world();
-        lock(&world.shared.trace).record(
+        world.shared.trace.lock().record(
             world.now_millis(),
             (id, &object),
             format_args!("{process} socket {id} {verb} {object}"),

@@ -8,16 +8,17 @@ use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::task::Wake;
 
 use futures::FutureExt as _;
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{Instant, Sleep};
 
-use super::{lock, millis};
+use super::millis;
 
 /// After so many steps in one turn, a millisecond passes although the process is not idle.
 const STEPS_PER_TURN_MAX: u64 = 2000;
@@ -90,7 +91,7 @@ impl Turn {
     }
 
     fn set_alarm(&self, idle_millis: u64) {
-        if let Some(Alarm { turn_began, sleep }) = &mut *lock(&self.alarm) {
+        if let Some(Alarm { turn_began, sleep }) = &mut *self.alarm.lock() {
             let deadline = *turn_began + Duration::from_millis(idle_millis);
             if sleep.deadline() != deadline {
                 // This registers the timer, which has nobody to wake.
@@ -100,7 +101,7 @@ impl Turn {
     }
 
     fn end_if_clock_moved(&self) {
-        if lock(&self.alarm).as_ref().is_some_and(|alarm| alarm.turn_began != Instant::now()) {
+        if self.alarm.lock().as_ref().is_some_and(|alarm| alarm.turn_began != Instant::now()) {
             self.end();
         }
     }
@@ -148,7 +149,7 @@ impl Executor {
         let entered = handle.enter();
         let started_at = Instant::now();
         let sleep = Box::pin(tokio::time::sleep_until(started_at));
-        *lock(&turn.alarm) = Some(Alarm { turn_began: started_at, sleep });
+        *turn.alarm.lock() = Some(Alarm { turn_began: started_at, sleep });
         drop(entered);
 
         Self { runtime: Mutex::new(Some(runtime)), handle, started_at, turn }
@@ -159,9 +160,9 @@ impl Executor {
         let turn = &*self.turn;
         turn.steps.store(0, Relaxed);
         turn.is_over.store(false, Relaxed);
-        lock(&turn.alarm).as_mut().expect("the runtime is not shut down").turn_began = now;
+        turn.alarm.lock().as_mut().expect("the runtime is not shut down").turn_began = now;
 
-        let runtime = lock(&self.runtime).take().expect("turns are not nested");
+        let runtime = self.runtime.lock().take().expect("turns are not nested");
         let ended_at = runtime.block_on(poll_fn(|cx| {
             if turn.is_over.load(Relaxed) {
                 return Poll::Ready(Instant::now());
@@ -172,7 +173,7 @@ impl Executor {
             turn.count_step();
             body.poll(cx.waker()).map(|()| Instant::now())
         }));
-        *lock(&self.runtime) = Some(runtime);
+        *self.runtime.lock() = Some(runtime);
 
         match millis(ended_at - now) {
             0 if turn.is_over.load(Relaxed) => TurnEnd::Busy,
@@ -196,12 +197,12 @@ impl Executor {
 
     /// Drops all tasks. During a turn, it only ends the turn, and must be called again.
     pub(super) fn shut_down(&self) {
-        let Some(runtime) = lock(&self.runtime).take() else { return self.turn.end() };
+        let Some(runtime) = self.runtime.lock().take() else { return self.turn.end() };
 
         // Unlike dropping it, this is allowed within the turn of another runtime.
         runtime.shutdown_background();
         // Both refer to the runtime, whose hooks refer to them.
-        lock(&self.turn.alarm).take();
+        self.turn.alarm.lock().take();
         self.turn.waker.take();
     }
 }

@@ -3,15 +3,16 @@
 use core::fmt;
 use core::time::Duration;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use paxos_env::thread::Work;
 use paxos_storage::sim::SimFs;
 
 use super::links::MachineId;
-use super::{Process, World, lock, millis};
+use super::{Process, World, millis};
 
 /// The true time at which every world begins, 2030-01-01, in milliseconds since 1970.
 const BEGINNING: u64 = 1_893_456_000_000;
@@ -118,11 +119,11 @@ impl Machine {
     }
 
     pub(crate) fn set_lookups(&self, lookups: Lookups) {
-        *lock(&self.0.lookups) = lookups;
+        *self.0.lookups.lock() = lookups;
     }
 
     pub(super) fn lookups(&self) -> Lookups {
-        *lock(&self.0.lookups)
+        *self.0.lookups.lock()
     }
 
     /// Returns how much longer than usual `work` takes.
@@ -159,7 +160,7 @@ impl Machine {
         world.record(format_args!("{self} loses power"));
         world.network().links.interfaces[self.0.id].is_on = false;
 
-        let mut processes = lock(&world.shared.processes).clone();
+        let mut processes = world.shared.processes.lock().clone();
         processes.retain(|process| process.machine().id() == self.0.id);
         processes.iter().for_each(Process::kill);
 

@@ -30,9 +30,10 @@ mod trace;
 use core::fmt::Display;
 use core::time::Duration;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::sim::Rng;
 use paxos_transport_quic::CustomCarrier;
 
@@ -45,10 +46,6 @@ pub(crate) use self::process::{FrozenClock, Process};
 pub(crate) use self::task::Task;
 use self::trace::Trace;
 use crate::service::SIMULATED_CARRIER;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn millis(duration: Duration) -> u64 {
     duration.as_millis() as u64
@@ -125,11 +122,11 @@ impl World {
     }
 
     fn fork_rng(&self) -> Rng {
-        lock(&self.shared.rng).fork()
+        self.shared.rng.lock().fork()
     }
 
     fn network(&self) -> MutexGuard<'_, Network> {
-        lock(&self.shared.network)
+        self.shared.network.lock()
     }
 
     /// Adds a machine with an empty disk, a new address, and a DNS record for `name`.
@@ -150,13 +147,13 @@ impl World {
     /// Replaces the DNS records of `name`. Those of `MACHINE/NAME` override them on that machine.
     pub(crate) fn set_name(&self, name: &str, addresses: &[IpAddr]) {
         self.record(format_args!("{name} resolves to {addresses:?}"));
-        lock(&self.shared.names).set(name, addresses);
+        self.shared.names.lock().set(name, addresses);
     }
 
     /// Makes the name servers of a host stop answering.
     #[cfg(test)]
     pub(crate) fn silence_name(&self, name: &str) {
-        lock(&self.shared.names).silent.insert(name.to_ascii_lowercase());
+        self.shared.names.lock().silent.insert(name.to_ascii_lowercase());
     }
 
     /// Returns the most dials without an answer that any node has made to one address in a minute.
@@ -166,7 +163,7 @@ impl World {
 
     /// Returns the process of [`World::block_on`], which has a machine of its own.
     pub(crate) fn main_process(&self) -> Process {
-        let mut main_process = lock(&self.shared.main_process);
+        let mut main_process = self.shared.main_process.lock();
         main_process.get_or_insert_with(|| self.add_machine("main").start("main")).clone()
     }
 
@@ -208,11 +205,11 @@ impl World {
 
     /// Moves the time on to the next turn before `end`, and returns whose it is.
     fn advance(&self, end: u64) -> Result<Option<Process>, WorldFailure> {
-        if let Some(failure) = lock(&self.shared.failure).take() {
+        if let Some(failure) = self.shared.failure.lock().take() {
             return Err(failure);
         }
 
-        let processes = lock(&self.shared.processes);
+        let processes = self.shared.processes.lock();
         let next = processes.iter().min_by_key(|process| process.due());
         let Some(next) = next.filter(|next| next.due() < end) else { return Ok(None) };
         self.shared.now.store(next.due(), Relaxed);
@@ -220,7 +217,7 @@ impl World {
     }
 
     fn fail(&self, failure: WorldFailure) {
-        lock(&self.shared.failure).get_or_insert(failure);
+        self.shared.failure.lock().get_or_insert(failure);
     }
 
     /// Adds an event to the trace.
@@ -229,17 +226,17 @@ impl World {
         if self.shared.log.is_some() {
             log::print(self.now_millis(), &event);
         }
-        lock(&self.shared.trace).record(self.now_millis(), &event, &event);
+        self.shared.trace.lock().record(self.now_millis(), &event, &event);
     }
 
     /// Returns a hash of all events so far, with their times.
     pub(crate) fn trace_hash(&self) -> u64 {
-        lock(&self.shared.trace).hash()
+        self.shared.trace.lock().hash()
     }
 
     /// Returns all events so far, if [`WorldOptions::keeps_events`] is set.
     pub(crate) fn events(&self) -> Vec<String> {
-        lock(&self.shared.trace).events()
+        self.shared.trace.lock().events()
     }
 }
 
@@ -284,9 +281,9 @@ impl Clone for World {
 impl Drop for World {
     fn drop(&mut self) {
         if self.is_owner {
-            let processes = lock(&self.shared.processes).clone();
+            let processes = self.shared.processes.lock().clone();
             processes.iter().for_each(Process::kill);
-            lock(&self.shared.main_process).take();
+            self.shared.main_process.lock().take();
         }
     }
 }

@@ -6,17 +6,18 @@ use core::task::{Poll, Waker};
 use core::time::Duration;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
+use parking_lot::Mutex;
 use paxos_core::sim::Rng;
 use paxos_env::thread::Work;
 use paxos_storage::sim::ProcessFs;
 
 use super::executor::{Body, Executor, TurnEnd};
 use super::network::ProcessId;
-use super::{Machine, Task, World, WorldFailure, lock};
+use super::{Machine, Task, World, WorldFailure};
 
 /// The longest time to the next turn of a process that has just used the network.
 const FIRST_IDLE_MILLIS: u64 = 4;
@@ -115,7 +116,7 @@ impl Process {
             clock_reads: AtomicU64::new(0),
             observers: Mutex::default(),
         }));
-        lock(&world.shared.processes).push(process.clone());
+        world.shared.processes.lock().push(process.clone());
         process
     }
 
@@ -203,11 +204,11 @@ impl Process {
     }
 
     pub(super) fn add_observer(&self, waker: &Waker) {
-        lock(&self.0.observers).push(waker.clone());
+        self.0.observers.lock().push(waker.clone());
     }
 
     pub(super) fn wake_observers(&self) {
-        lock(&self.0.observers).drain(..).for_each(Waker::wake);
+        self.0.observers.lock().drain(..).for_each(Waker::wake);
     }
 
     /// Runs all that is due at the world's time.
@@ -257,7 +258,7 @@ impl Process {
         let world = self.world();
         let changes = self.0.machine.disk().changes();
         world.record(format_args!("{self} ends, at change {changes} of its disk"));
-        lock(&world.shared.processes).retain(|process| process != self);
+        world.shared.processes.lock().retain(|process| process != self);
 
         // Tokio drops tasks in an order that no seed controls, so they must find nothing left to do.
         world.network().end_process(world.now_millis(), self.0.id);
@@ -270,13 +271,13 @@ impl Process {
     pub(crate) fn freeze(&self, clock: FrozenClock) {
         if !self.is_frozen() {
             self.world().record(format_args!("{self} freezes, with its clock {clock:?}"));
-            *lock(&self.0.freeze) =
+            *self.0.freeze.lock() =
                 Some(Freeze { clock, was_due: self.0.due.swap(NEVER, Relaxed) });
         }
     }
 
     pub(crate) fn thaw(&self) {
-        let Some(Freeze { clock, was_due }) = lock(&self.0.freeze).take() else { return };
+        let Some(Freeze { clock, was_due }) = self.0.freeze.lock().take() else { return };
         self.world().record(format_args!("{self} thaws"));
 
         let missed = self.world().now_millis().saturating_sub(was_due);
@@ -310,11 +311,11 @@ impl paxos_env::sim::Process for State {
     }
 
     fn random(&self) -> u64 {
-        lock(&self.rng).bits()
+        self.rng.lock().bits()
     }
 
     fn duration_of(&self, work: Work) -> Duration {
-        let mut rng = lock(&self.rng);
+        let mut rng = self.rng.lock();
         let usual = if work == Work::Journal { 3 } else { 5 };
         // Now and then, work is slow enough for whole exchanges of messages to overtake it.
         let longest = if rng.chance(20) { 10 * usual } else { usual };
@@ -322,7 +323,7 @@ impl paxos_env::sim::Process for State {
     }
 
     fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        let names = lock(&self.machine.world().shared.names);
+        let names = self.machine.world().shared.names.lock();
         let fails = self.machine.lookups().fails || names.silence(name).is_some();
         if fails && name.parse::<SocketAddr>().is_err() {
             return Err(io::Error::other("temporary failure in name resolution"));
@@ -331,7 +332,7 @@ impl paxos_env::sim::Process for State {
     }
 
     fn lookup_delay_of(&self, name: &str) -> Duration {
-        let silence = lock(&self.machine.world().shared.names).silence(name);
+        let silence = self.machine.world().shared.names.lock().silence(name);
         silence.unwrap_or(self.machine.lookups().delay)
     }
 

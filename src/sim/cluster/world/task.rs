@@ -2,9 +2,11 @@
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use super::{Process, lock};
+use parking_lot::Mutex;
+
+use super::Process;
 
 enum Progress<T> {
     Running,
@@ -32,7 +34,7 @@ impl<T: Send + 'static> Task<T> {
         let running = async move {
             let output = future.await;
             if process.is_running() {
-                *lock(&progress) = Progress::Finished(Some(output));
+                *progress.lock() = Progress::Finished(Some(output));
                 process.wake_observers();
             }
         };
@@ -47,12 +49,12 @@ impl<T> Task<T> {
 
     /// Returns whether the future or its process has ended.
     pub(crate) fn is_finished(&self) -> bool {
-        matches!(*lock(&self.progress), Progress::Finished(_)) || !self.process.is_running()
+        matches!(*self.progress.lock(), Progress::Finished(_)) || !self.process.is_running()
     }
 
     /// Takes the output, if there is one.
     pub(crate) fn take(&self) -> Option<T> {
-        match &mut *lock(&self.progress) {
+        match &mut *self.progress.lock() {
             Progress::Running => None,
             Progress::Finished(output) => output.take(),
         }

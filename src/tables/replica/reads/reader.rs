@@ -4,8 +4,9 @@ use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicUsize};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -58,16 +59,12 @@ impl Reader {
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_quick(&self) -> bool {
         self.is_quick.load(Relaxed)
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        let places = self.places();
+        let places = self.places.lock();
         places.quick.is_none() && places.slow.is_none()
     }
 
@@ -87,7 +84,7 @@ impl Reader {
 
     /// Exchanges the place of a quick read for that of a slow one. Returns false if none is free.
     fn take_slow_place(&self) -> bool {
-        let mut places = self.places();
+        let mut places = self.places.lock();
         if places.quick.is_some() {
             let Ok(slow) = Arc::clone(&self.readers.slow).try_acquire_owned() else { return false };
             places.slow = Some(slow);
@@ -99,13 +96,13 @@ impl Reader {
 
     /// Lets the scans that have waited longest go first.
     fn wait_for_turn(&self) {
-        self.places().turn = None;
+        self.places.lock().turn = None;
 
         // A simulated process runs one read at a time, so it never waits here.
         let turns = || Arc::clone(&self.readers.turns);
         let turn = turns().try_acquire_owned().ok();
         let turn = turn.or_else(|| Handle::current().block_on(turns().acquire_owned()).ok());
-        self.places().turn = turn;
+        self.places.lock().turn = turn;
     }
 
     /// Answers reads until none is left, or until one has been slow.
@@ -134,7 +131,7 @@ impl Reader {
 
     fn end(&self, view: View, work: &Work) {
         drop(view);
-        *self.places() = Places::default();
+        *self.places.lock() = Places::default();
         self.is_quick.store(false, Relaxed);
         work.reader_ended.notify_one();
     }
@@ -157,7 +154,7 @@ impl Reader {
         self.is_refused.store(false, Relaxed);
         let state = &*view;
         let answer = catch_unwind(AssertUnwindSafe(move || read.answer(state, queries)));
-        self.places().turn = None;
+        self.places.lock().turn = None;
 
         match view.end_read() {
             Some(error) if error.kind() == ErrorKind::Unsupported => {

@@ -46,7 +46,7 @@ impl Asked {
     }
 
     fn answers(&self) -> MutexGuard<'_, BTreeMap<usize, Option<u64>>> {
-        self.answers.lock().expect("no test panics with the lock")
+        self.answers.lock()
     }
 }
 

@@ -13,8 +13,9 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::Slot;
 use redb::Durability;
 
@@ -78,12 +79,12 @@ impl Buffer {
     }
 
     fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        let _turn = self.turn.lock();
+        self.writer.lock()
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     pub(crate) fn state(&self) -> State {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 
+use encoding_rs::UTF_8;
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use crate::config::flags::sources::Setting;
@@ -31,21 +32,12 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         return Err("it is larger than 1 MiB");
     }
 
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<_> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        // Another encoding does no harm in comments. In a key or a value it is refused later.
-        _ => Some(String::from_utf8_lossy(bytes).into_owned()),
-    };
-
-    // The parser would take a zero for the end of the file.
-    let text =
-        text.filter(|text| !text.contains('\0')).ok_or("it is not text: save it as UTF-8")?;
+    // Another encoding does no harm in comments. In a key or a value it is refused later. The parser
+    // would take a zero for the end of the file.
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    if (is_malformed && encoding != UTF_8) || text.contains('\0') {
+        return Err("it is not text: save it as UTF-8");
+    }
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

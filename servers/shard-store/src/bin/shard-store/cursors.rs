@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The number of cursors that a host remembers. With the longest keys they take 32 MiB.
 const CURSORS_MAX: usize = 4096;
@@ -31,7 +32,7 @@ impl Cursors {
 
     /// Returns a new cursor for this key.
     pub(crate) fn add(&self, key: Vec<u8>) -> u64 {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         if table.keys.len() == CURSORS_MAX {
             table.keys.pop_front();
             table.first += 1;
@@ -42,7 +43,7 @@ impl Cursors {
 
     /// Returns the key of a cursor, unless it is unknown or forgotten.
     pub(crate) fn get(&self, cursor: u64) -> Option<Vec<u8>> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.lock();
         table.keys.get(usize::try_from(cursor.checked_sub(table.first)?).ok()?).cloned()
     }
 }

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use resp_server::arguments::{NAME_MAX, SYNTAX_ERROR, uppercase};
 use resp_server::connection::Connection;
 use resp_server::failure::Failure;
@@ -48,7 +49,7 @@ pub(crate) struct Lines(Mutex<BTreeMap<Vec<Key>, Weak<Line>>>);
 
 impl Lines {
     fn join(&self, keys: &[Key]) -> Arc<Line> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         lines.get(keys).and_then(Weak::upgrade).unwrap_or_else(|| {
             let line = Arc::default();
             lines.retain(|_, line| line.strong_count() > 0);

@@ -209,12 +209,12 @@ async fn groups_that_pin_the_log_are_asked_to_trim_in_turn() {
     let (store, mut gate) = Gate::open(1 << 20).await;
     let mut hot = Attached::to(&store, 1).await;
     let mut idle = Attached::to(&store, 2).await;
-    *lock(&gate.pinning) = vec![id(2)];
+    *gate.pinning.lock() = vec![id(2)];
     hot.write(1 << 20);
     gate.pass().await;
     assert!(matches!(next(&mut idle.events).await, WorkerEvent::TrimWanted(_)));
 
-    *lock(&gate.pinning) = vec![id(1), id(3)];
+    *gate.pinning.lock() = vec![id(1), id(3)];
     idle.submit(Write::Trimmed(Slot::FIRST));
     gate.pass().await;
     hot.proofs().await;

@@ -1,6 +1,7 @@
 //! Compares the QUIC and TCP transports with bare quinn and a bare socket, one way on loopback.
 //!
-//! Run with `cargo bench --bench transport`. Criterion first measures each separately. They then
+//! Run with `cargo bench -p paxos-benches --bench transport`.
+//! Criterion first measures each separately. They then
 //! take turns sending the same bytes, and the median ratio per round is printed.
 //!
 //! Bare quinn uses its defaults and one stream, with writes of the same batch size. The bare socket

@@ -14,9 +14,6 @@ mod guide {}
 #[doc = include_str!("../docs/low-level.md")]
 mod low_level {}
 
-#[doc = include_str!("../docs/low-level-operations.md")]
-mod low_level_operations {}
-
 #[doc = include_str!("../docs/on-disk-state.md")]
 mod on_disk_state {}
 

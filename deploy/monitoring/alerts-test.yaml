@@ -476,4 +476,4 @@ tests:
           - exp_labels: { job: paxos, severity: critical }
             exp_annotations:
               summary: No node of paxos is ready.
-              runbook_url: docs/alerts.md#no-node-is-ready
+              runbook_url: docs/monitoring.md#no-node-is-ready

@@ -1,5 +1,5 @@
 # Alerts for any service on this library. The label `job` must identify one cluster.
-# docs/alerts.md shows how to turn the runbook paths into URLs.
+# docs/monitoring.md shows how to turn the runbook paths into URLs.
 groups:
   - name: paxos
     rules:
@@ -16,7 +16,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No node of {{ $labels.job }} is ready."
-          runbook_url: docs/alerts.md#no-node-is-ready
+          runbook_url: docs/monitoring.md#no-node-is-ready
 
       # A host that is cut off counts every group, so an unready one is not believed alone.
       - alert: PaxosGroupsUnavailable
@@ -27,7 +27,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} groups of {{ $labels.job }} have no quorum."
-          runbook_url: docs/alerts.md#groups-have-no-quorum-or-no-leader
+          runbook_url: docs/monitoring.md#groups-have-no-quorum-or-no-leader
 
       - alert: PaxosStateDiverged
         expr: paxos_problem{name=~"state_diverged|state_disputed|divergence_alarm"}
@@ -75,7 +75,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer."
-          runbook_url: docs/alerts.md#a-node-is-down-or-not-ready
+          runbook_url: docs/monitoring.md#a-node-is-down-or-not-ready
 
       - alert: PaxosNodeNotReady
         expr: paxos_ready == 0
@@ -83,7 +83,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is not ready."
-          runbook_url: docs/alerts.md#a-node-is-down-or-not-ready
+          runbook_url: docs/monitoring.md#a-node-is-down-or-not-ready
 
       - alert: PaxosNodeRestarting
         expr: sum by (job, instance) (resets(paxos_uptime_seconds[30m])) > 2
@@ -91,7 +91,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps restarting."
-          runbook_url: docs/alerts.md#a-node-is-down-or-not-ready
+          runbook_url: docs/monitoring.md#a-node-is-down-or-not-ready
 
       - alert: PaxosRedundancyReduced
         expr: max by (job) (paxos_problem{name=~"members_missing|groups_under_replicated|hosts_dead"})
@@ -117,7 +117,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Some replicas on {{ $labels.instance }} have stopped or know no leader."
-          runbook_url: docs/alerts.md#groups-have-no-quorum-or-no-leader
+          runbook_url: docs/monitoring.md#groups-have-no-quorum-or-no-leader
 
       # Transfers and new groups cause campaigns too.
       - alert: PaxosFrequentElections
@@ -129,7 +129,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} keeps holding elections."
-          runbook_url: docs/alerts.md#elections-are-frequent
+          runbook_url: docs/monitoring.md#elections-are-frequent
 
       - alert: PaxosDiskSlow
         expr: histogram_quantile(0.99, rate(paxos_sync_duration_seconds_bucket[5m])) > 0.5
@@ -199,7 +199,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.name }}."
-          runbook_url: docs/credentials.md#certificates-instead-of-a-secret
+          runbook_url: docs/security.md#certificates-instead-of-a-secret
 
       - alert: PaxosClientPortCertificate
         expr: paxos_problem{name=~"client_port_certificate_expiry|client_port_certificate_unusable"}
@@ -241,7 +241,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} reports {{ $labels.name }}."
-          runbook_url: docs/scheduled-backups.md#monitoring
+          runbook_url: docs/backup.md#monitoring-backups
 
       - alert: PaxosBackupOld
         expr: |-
@@ -251,7 +251,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The newest backup of {{ $labels.job }} is over three intervals old."
-          runbook_url: docs/scheduled-backups.md#monitoring
+          runbook_url: docs/backup.md#monitoring-backups
 
       - alert: PaxosBackupNotVerified
         expr: |-
@@ -261,7 +261,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No backup of {{ $labels.job }} was read back for three intervals."
-          runbook_url: docs/scheduled-backups.md#monitoring
+          runbook_url: docs/backup.md#monitoring-backups
 
       # PaxosNodeNotReady covers the problems that are not warnings. A correct client can cause those about queries.
       - alert: PaxosProblem

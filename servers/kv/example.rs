@@ -1,4 +1,4 @@
-//! The program `kv` as an example, for `cargo run --example kv`.
+//! The program `kv` as an example, for `cargo run -p kv-server --example kv`.
 
 #[path = "main.rs"]
 mod program;

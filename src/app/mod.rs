@@ -146,7 +146,7 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// make snapshots, restart, and apply the commands that delete data.
     ///
     /// With the default, false, the node only warns in its health. It measures the state by itself.
-    /// Releases that run together may answer differently. See docs/capacity.md.
+    /// Releases that run together may answer differently. See docs/limits.md.
     fn adds_data(_command: &Self::Command) -> bool {
         false
     }

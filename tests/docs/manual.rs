@@ -19,9 +19,7 @@ fn every_rust_block_is_compiled() {
         let compiled = match path {
             // Other tests compare these blocks with the examples.
             "README.md" => 1,
-            "docs/recipes.md" | "docs/runbook.md" | "docs/shop.md" | "docs/tutorial.md" => {
-                rust_blocks(&text).len()
-            }
+            "docs/recipes.md" | "docs/runbook.md" | "docs/tutorial.md" => rust_blocks(&text).len(),
             _ if doctests.contains(&format!("\"../{path}\"")) => rust_blocks(&text).len(),
             _ => 0,
         };

@@ -1,4 +1,6 @@
-//! Checks the README's copy of the counter example.
+//! Checks the README's copy of the counter example, and the length of its path through the manual.
+
+use std::collections::BTreeSet;
 
 use crate::source::read;
 
@@ -23,4 +25,19 @@ fn readme_matches_the_counter_example() {
     let example = read("examples/counter.rs");
     let lines = example.split_inclusive('\n').filter(|line| !line.starts_with("#[allow(clippy::"));
     assert_eq!(first_block(&readme, "rust"), lines.collect::<String>());
+}
+
+#[test]
+fn path_from_an_empty_crate_to_a_second_release_has_at_most_12_000_words() {
+    let readme = read("README.md");
+    let (_, rest) = readme.split_once("\n## From an empty crate to a second release\n").unwrap();
+    let (path, _) = rest.split_once("\n## ").unwrap();
+    let links = path.split("](").skip(1).map(|link| link.split([')', '#']).next().unwrap());
+    let pages: BTreeSet<_> = links.chain(["README.md"]).collect();
+
+    for page in ["docs/tutorial.md", "docs/deployment.md", "docs/runbook.md"] {
+        assert!(pages.contains(page), "the README's path leaves out {page}");
+    }
+    let words: usize = pages.iter().map(|page| read(page).split_whitespace().count()).sum();
+    assert!(words <= 12_000, "{pages:?} have {words} words: move details to a reference page");
 }

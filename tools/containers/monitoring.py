@@ -102,11 +102,11 @@ class Prometheus:
 def check_alerts() -> None:
     """Checks that each alert has a test, a row in the manual, and a link to a heading."""
     tests = (FILES / "alerts-test.yaml").read_text()
-    manual = (ROOT / "docs/alerts.md").read_text()
+    manual = (ROOT / "docs/monitoring.md").read_text()
     for rule in RULES.split("- alert: ")[1:]:
         name = rule.split()[0]
         require(f'alertname="{name}"' in tests, f"{name} has no test")
-        require(f"`{name}`" in manual, f"docs/alerts.md lacks {name}")
+        require(f"`{name}`" in manual, f"docs/monitoring.md lacks {name}")
 
         links = re.findall(r"runbook_url: (\S+)#(\S+)", rule)
         require(links, f"{name} has no runbook_url")

@@ -1,11 +1,11 @@
 //! Injects faults into real `kv run` processes and checks the client history, as Jepsen does.
 //!
 //! ```text
-//! cargo run --release --example chaos -- --minutes 10 --nodes 5
-//! cargo run --release --example chaos -- --preset chained
-//! cargo run --release --example chaos -- --minutes 10 --groups 100
-//! cargo run --release --example chaos -- --minutes 20 --operator hosts
-//! cargo run --release --example chaos -- --check FILE
+//! cargo run --release -p paxos-chaos --example chaos -- --minutes 10 --nodes 5
+//! cargo run --release -p paxos-chaos --example chaos -- --preset chained
+//! cargo run --release -p paxos-chaos --example chaos -- --minutes 10 --groups 100
+//! cargo run --release -p paxos-chaos --example chaos -- --minutes 20 --operator hosts
+//! cargo run --release -p paxos-chaos --example chaos -- --check FILE
 //! ```
 //!
 //! `chaos --help` lists the options and exit codes.

@@ -1,7 +1,7 @@
 //! Model checker: explores every order of events in small three-replica clusters.
 //!
 //! ```text
-//! cargo run --release --example model -- --world s
+//! cargo run --release -p paxos-model --example model -- --world s
 //! ```
 //!
 //! The production `Replica` handles each message, durability proof, crash, campaign and request.

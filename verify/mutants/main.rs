@@ -1,10 +1,10 @@
 //! Mutation testing: breaks one rule at a time and checks that the tests fail.
 //!
 //! ```text
-//! cargo run --example mutants -- --check            every catalogue entry matches the sources
-//! cargo run --example mutants                       every mutant, in its layers
-//! cargo run --example mutants -- --only promise     those whose name contains a word
-//! cargo run --example mutants -- --sample 4 --salt HASH
+//! cargo run -p paxos-mutants --example mutants -- --check  every catalogue entry matches the sources
+//! cargo run -p paxos-mutants --example mutants             every mutant, in its layers
+//! cargo run -p paxos-mutants --example mutants -- --only promise  those with that word
+//! cargo run -p paxos-mutants --example mutants -- --sample 4 --salt HASH
 //! ```
 //!
 //! The mutants are listed in `mutants/*.toml` and applied in a scratch copy below `target/`. A

@@ -2,8 +2,7 @@
 //!
 //! Linux uses a timerfd, because tokio's timers fire up to 2 ms late, which is a heartbeat's whole
 //! jitter budget (docs/adr/consensus.md). Tokio's timer is the fallback on other systems and when
-//! the
-//! process is out of file descriptors.
+//! the process is out of file descriptors.
 
 use core::future::Future;
 use core::pin::Pin;

@@ -2,7 +2,7 @@
 //!
 //! A backup is the files under `URL/CLUSTER/TIME-RANDOM/`, and a manifest with their sizes and
 //! digests. A [`Destination`] writes, lists and deletes backups, and a [`StoredBackup`] reads one.
-//! docs/scheduled-backups.md covers their use, and docs/formats/manifest.md their format.
+//! docs/backup.md covers their use, and docs/formats/manifest.md their format.
 //!
 //! # Invariants
 //!

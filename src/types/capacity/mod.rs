@@ -1,7 +1,7 @@
 //! The memory that a process may use, and the shortages that make a node refuse to grow.
 //!
 //! While a node has a [`Shortage`], it rejects the commands that
-//! [add data](crate::StateMachine::adds_data). See docs/capacity.md.
+//! [add data](crate::StateMachine::adds_data). See docs/limits.md.
 
 mod guard;
 mod system;

@@ -239,7 +239,9 @@ fn outbox_keeps_up_with_eight_writers() {
 
 #[test]
 fn manual_shows_this_code() {
-    let blocks: Vec<_> = include_str!("../../../docs/recipes.md").split("```rust\n").collect();
+    let page = include_str!("../../../docs/recipes.md");
+    let (recipes, _) = page.split_once("\n## A complete service\n").unwrap();
+    let blocks: Vec<_> = recipes.split("```rust\n").collect();
     assert_eq!(blocks.len(), 8);
     for block in blocks[1..].iter().map(|rest| rest.split("```").next().unwrap()) {
         assert!(include_str!("recipes.rs").contains(block), "the source differs from:\n{block}");

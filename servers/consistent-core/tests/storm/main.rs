@@ -1,8 +1,9 @@
 //! Kills and pauses member processes while clients put, read, compare-and-set, hold leases and
 //! watch.
 //!
-//! The default run is short. For a long one, use `STORM_SECONDS=1200 cargo test --release --test
-//! storm -- --nocapture`. `STORM_SEED=N` repeats a run's random choices, but not its timing.
+//! The default run is short. For a long one, use `STORM_SECONDS=1200 cargo test --release
+//! -p consistent-core --test storm -- --nocapture`.
+//! `STORM_SEED=N` repeats a run's random choices, but not its timing.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports progress")]

@@ -1,4 +1,4 @@
-//! Backups and disaster recovery: runs the commands in docs/low-level-operations.md verbatim against real
+//! Backups and disaster recovery: runs the commands in docs/low-level.md verbatim against real
 //! processes.
 
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use crate::support::cluster::{Cluster, binary, copy_dir, paxosctl_binary, start_
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
-/// Returns the commands in the code block under a heading of docs/low-level-operations.md, split into words.
+/// Returns the commands in the code block under a heading of docs/low-level.md, split into words.
 fn documented(heading: &str) -> Vec<Vec<String>> {
-    let document = include_str!("../../../../docs/low-level-operations.md");
+    let document = include_str!("../../../../docs/low-level.md");
     let (_, section) =
         document.split_once(&format!("\n## {heading}\n")).expect("the heading is there");
     let (_, block) = section.split_once("```sh\n").expect("a block follows");

@@ -7,7 +7,7 @@ use testkit::{PATIENCE, wait_for};
 use crate::support::client::{Answer, Client};
 use crate::support::cluster::{free_base_port, run, start_kv};
 
-/// Follows docs/low-level-operations.md: create the directories in one place, move them, and start each
+/// Follows docs/low-level.md: create the directories in one place, move them, and start each
 /// replica.
 #[test]
 fn each_replica_is_moved_to_its_host_and_started_there() {

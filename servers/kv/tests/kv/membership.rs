@@ -249,7 +249,7 @@ fn r46_one_three_five_three_one_three_under_load_with_a_kill_in_each_step() {
 /// Runs the operations guide's commands for a replica that lost its disk, verbatim.
 #[test]
 fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
-    let guide = include_str!("../../../../docs/low-level-operations.md");
+    let guide = include_str!("../../../../docs/low-level.md");
     let block = guide.split("```sh\n").find(|block| block.contains("--replace 3")).unwrap();
     let commands: Vec<_> = block.split("```").next().unwrap().lines().collect();
     assert_eq!(commands.len(), 3, "{commands:?}");

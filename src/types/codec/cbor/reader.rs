@@ -1,8 +1,7 @@
 //! Decodes CBOR within a nesting limit.
 //!
 //! `ciborium_ll` parses each item's header, and this module drives serde from them.
-//! docs/adr/requests.md explains
-//! why ciborium's own deserializer is not used.
+//! docs/adr/requests.md explains why ciborium's own deserializer is not used.
 //!
 //! # Invariants
 //!

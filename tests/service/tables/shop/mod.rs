@@ -1,4 +1,4 @@
-//! The shop of docs/shop.md: its timers, its upgrade, and what an operator sees of it.
+//! The shop of docs/recipes.md: its timers, its upgrade, and what an operator sees of it.
 
 mod first;
 mod second;
@@ -39,7 +39,9 @@ async fn execute_all(node: &AppNode<Tables<Shop>>, commands: impl IntoIterator<I
 fn manual_shows_this_code() {
     let sources = [include_str!("first.rs"), include_str!("second.rs")].concat();
     let sources = sources.replace("pub(crate) ", "");
-    let blocks = include_str!("../../../../docs/shop.md").split("```rust\n").skip(1);
+    let page = include_str!("../../../../docs/recipes.md");
+    let (_, shop) = page.split_once("\n## A complete service\n").unwrap();
+    let blocks = shop.split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.map(|rest| rest.split("```").next().unwrap()).collect();
 
     assert!(blocks.len() >= 4);

@@ -1,4 +1,4 @@
-//! The second release of the shop in docs/shop.md.
+//! The second release of the shop in docs/recipes.md.
 
 use std::time::{Duration, SystemTime};
 

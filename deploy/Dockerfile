@@ -25,7 +25,7 @@ RUN for name in kv shard-store topics consistent-core paxosctl; do "$name" --hel
 
 FROM ${RUST_IMAGE} AS build
 # `--workspace` would also enable the features of the test tools.
-ARG CARGO_TARGETS="-p kv-server -p shard-store -p topics -p consistent-core -p multi-paxos --bins"
+ARG CARGO_TARGETS="-p kv-server -p shard-store -p topics -p consistent-core -p paxosctl --bins"
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release ${CARGO_TARGETS} \

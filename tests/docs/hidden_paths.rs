@@ -39,7 +39,9 @@ fn examples_and_pages_use_the_paths_that_rustdoc_shows() {
 
     let mut sources = all();
     sources.retain(|file| {
-        ["examples/", "servers/", "src/"].iter().any(|top| file.path.starts_with(top))
+        ["examples/", "paxosctl/src/", "servers/", "src/"]
+            .iter()
+            .any(|top| file.path.starts_with(top))
     });
     for document in documents() {
         let path = document.strip_prefix(root()).unwrap().to_str().unwrap();

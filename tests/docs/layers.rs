@@ -37,10 +37,7 @@ fn node_modules_import_only_from_lower_layers() {
         let folder = path.split(['/', '.']).next().unwrap();
         let is_list = modules.iter().any(|module| module.starts_with(&format!("{folder}::")))
             && path == format!("{folder}/mod.rs");
-        if ["bin", "fuzzing", "lib", "manual"].contains(&folder)
-            || is_list
-            || path.ends_with("tests.rs")
-        {
+        if ["fuzzing", "lib", "manual"].contains(&folder) || is_list || path.ends_with("tests.rs") {
             continue;
         }
 

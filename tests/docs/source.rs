@@ -77,6 +77,7 @@ pub(crate) fn all() -> Vec<Source> {
         "paxos-env",
         "paxos-storage",
         "paxos-transport-quic",
+        "paxosctl",
     ] {
         sources.extend(files(&root().join(top), "rs").into_iter().map(|path| Source {
             path: path.strip_prefix(root()).unwrap().to_str().unwrap().replace('\\', "/"),

@@ -141,8 +141,6 @@ fn tidy_the_core_does_no_io_and_has_no_threads() {
 #[test]
 fn tidy_adapters_depend_only_on_the_core() {
     let storage = lines_where(&within("paxos-storage/src/"), |_, line| {
-        // This is the name of the storage's binary, not of the crate `paxos`.
-        let line = &line.replace("paxos-wal", "");
         ["tokio", "quinn", "paxos", "paxos_transport_quic", "async"]
             .iter()
             .any(|word| mentions(line, word))

@@ -6,6 +6,8 @@
 mod adapter_catalogue;
 mod admin;
 mod backpressure;
+#[cfg(feature = "s3")]
+mod buckets;
 mod codec;
 mod command_stream;
 mod commit_delay;

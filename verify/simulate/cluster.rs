@@ -6,14 +6,27 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use ledger::{Command, Ledger};
 use paxos::sim::cluster::{Action, ClusterSimulation, Coverage, IS_REPEATABLE, Options, Outcome};
+use strum::EnumMessage as _;
 
 use crate::arguments::Arguments;
 use crate::documents::{self, Documents};
 
 /// A run of at least this many seeds must complete and interrupt every kind of step.
 const COVERAGE_SEEDS_MIN: u64 = 5000;
+
+/// Parses a kind of step, and lists the kinds in `--help`.
+fn actions() -> impl TypedValueParser<Value = Action> {
+    let describe = |action: Action| {
+        PossibleValue::new(<&str>::from(action))
+            .help(action.get_documentation().unwrap_or_default())
+    };
+    PossibleValuesParser::new(Action::all().map(describe)).map(|name| {
+        Action::all().find(|action| action.to_string() == name).expect("the name is listed")
+    })
+}
 
 /// The arguments that apply only to this depth.
 #[derive(clap::Args, Default, PartialEq)]
@@ -24,10 +37,11 @@ pub(crate) struct ClusterArguments {
     #[arg(long)]
     on_disk: bool,
     /// Draw only these kinds of steps
-    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = actions())]
     only: Vec<Action>,
     /// Draw none of these kinds of steps
     #[arg(long, value_name = "KINDS", value_delimiter = ',', hide_possible_values = true)]
+    #[arg(value_parser = actions())]
     without: Vec<Action>,
     /// Keep all links and disks as fast as those of a local network
     #[arg(long)]

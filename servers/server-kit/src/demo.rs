@@ -159,7 +159,7 @@ pub fn status_hint(package: &str, dir: &Path) -> String {
     let (flag, profile) =
         if cfg!(debug_assertions) { ("", "debug") } else { (" --release", "release") };
     format!(
-        "cargo build{flag} -p {package} -p multi-paxos --bin paxosctl\n  \
+        "cargo build{flag} -p {package} -p paxosctl --bin paxosctl\n  \
          target/{profile}/paxosctl status {}",
         dir.display()
     )

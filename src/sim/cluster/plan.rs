@@ -7,7 +7,7 @@ use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use clap::ValueEnum;
+use strum::{EnumMessage, IntoStaticStr, VariantArray};
 
 use super::Options;
 use super::app::{Kind, Layout, StateSize};
@@ -17,7 +17,10 @@ use crate::sim::Rng;
 pub(crate) const GROUPS_MAX: u64 = 8;
 
 /// A kind of step: one of the operator's procedures and mistakes, or a fault.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, EnumMessage, IntoStaticStr, VariantArray,
+)]
+#[strum(serialize_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Action {
     /// Restarts nodes in turn, gracefully or not.
@@ -149,7 +152,7 @@ pub enum Action {
 impl Action {
     /// Returns every kind.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::value_variants().iter().copied()
+        Self::VARIANTS.iter().copied()
     }
 
     pub(crate) fn is_fault(self) -> bool {
@@ -318,7 +321,7 @@ impl Action {
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
+        f.write_str(self.into())
     }
 }
 

@@ -4,10 +4,6 @@ mod destinations;
 mod exports;
 mod faults;
 mod history;
-#[cfg(feature = "s3")]
-mod https;
-#[cfg(feature = "s3")]
-mod locked;
 mod lost_voters;
 mod numbers;
 mod restores;

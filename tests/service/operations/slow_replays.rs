@@ -448,7 +448,7 @@ impl App for Released {
 /// The directory has an ordinary snapshot of one command, and an interim one of 15 of the next 20.
 #[test]
 fn interim_snapshot_of_release_0_1_8_is_restored_or_passed_over() {
-    let archive = "/tests/compat/fixtures/fa81cb45/interim.tar.gz";
+    let archive = "/../tests/compat/fixtures/fa81cb45/interim.tar.gz";
     let released = testkit::unpack(env!("CARGO_MANIFEST_DIR").to_owned() + archive);
     simulate(async {
         for (accepts_change, replayed) in [(false, 5), (true, 20)] {

@@ -285,7 +285,8 @@ async fn refused_command_leaves_no_trace_of_its_key() {
 
 #[tokio::test]
 async fn golden_file_opens_with_the_same_rows_digest_and_image() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/service/tables/tables-1.db.gz");
+    let golden =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/service/tables/tables-1.db.gz");
     let row = |len: u64| {
         let changes = json!({"tags": ["t".repeat(len as usize)], "cards": {"x": {"limit": len}}});
         (len, account::<Old>(&changes))

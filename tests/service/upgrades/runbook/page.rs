@@ -4,7 +4,8 @@ use std::fs;
 
 /// Returns each block in `language` without its indentation, and the heading above it.
 pub(super) fn blocks(language: &str) -> Vec<(String, String)> {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/runbook.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/runbook.md")).unwrap();
     let mut lines = page.lines().map(str::trim);
     let mut heading = "";
     let mut blocks = Vec::new();

@@ -2,21 +2,25 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
-#[allow(dead_code, reason = "most of it serves the other tests")]
-#[path = "it/support/mod.rs"]
-mod support;
-
 use std::fs;
 use std::path::Path;
 use std::process::Output;
 
+use bytes::Bytes;
+use paxos_core::agreement::MembershipDigest;
+use paxos_core::ballot::Ballot;
 use paxos_core::durable::Write;
-use paxos_core::ids::Slot;
+use paxos_core::ids::{
+    ClientId, ClusterId, Epoch, GroupId, LogClock, ReplicaId, RequestNumber, Slot,
+};
+use paxos_core::membership::Membership;
+use paxos_core::message::Origin;
+use paxos_core::port::{Format, Storage as _};
+use paxos_core::sim::Batches;
+use paxos_core::value::{self, Batch, Command};
 use paxos_env::platform::fs::FileExt;
-use paxos_storage::Wal;
+use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
 use serde_json::Value;
-
-use crate::support::{Open, accepted, format, small, value};
 
 fn paxos_wal(arguments: &[&str]) -> Output {
     let mut command = testkit::command(env!("CARGO_BIN_EXE_paxos-wal"));
@@ -36,8 +40,45 @@ fn complaint(output: &Output, code: i32) -> String {
     line
 }
 
-fn open(dir: &Path) -> Open<Wal> {
-    Open::recover(Wal::open_or_format(dir, &format(), small()).unwrap()).unwrap()
+fn vote(slot: u64) -> Write {
+    let payload = Bytes::from(vec![slot as u8; 9]);
+    let command = Command::apply(ClientId::new(slot), RequestNumber::default(), payload);
+    Write::Accepted {
+        slot: Slot::new(slot),
+        ballot: Ballot::new(1, ReplicaId::new(1)),
+        value: value::Value::Batch(Batch::new(LogClock::from_millis(slot), vec![command])),
+    }
+}
+
+/// Returns the open log of replica 2, with votes in slots 1 to 49, of which 40 are committed.
+fn written_log(dir: &Path) -> Wal {
+    let format = Format {
+        cluster: ClusterId::new(0xc1),
+        group: GroupId::new(3),
+        replica: ReplicaId::new(2),
+        membership: Membership::voters_only([1, 2, 3].map(ReplicaId::new)).unwrap(),
+    };
+    let options = WalOptions {
+        segment_bytes: SEGMENT_BYTES_MIN,
+        spares: 1,
+        recycled_bytes_max: 0,
+        prewrite: true,
+        ..WalOptions::default()
+    };
+    let mut log = Wal::open_or_format(dir, &format, options).unwrap();
+
+    let mut batches = Batches::new(Origin {
+        cluster: format.cluster,
+        group: format.group,
+        epoch: Epoch::FIRST,
+        membership: MembershipDigest::default(),
+        replica: format.replica,
+        incarnation: log.recover(0xabcd).unwrap()[0].incarnation,
+    });
+    for write in (1..50).map(vote).chain([Write::Committed(Slot::new(40))]) {
+        assert_eq!(log.persist(vec![batches.batch(vec![write])]).unwrap().len(), 1);
+    }
+    log
 }
 
 #[test]
@@ -48,11 +89,7 @@ fn paxos_wal_reads_a_stopped_replica_and_refuses_a_running_one() {
     let home = home.to_str().unwrap();
     assert!(complaint(&paxos_wal(&["verify", home]), 1).contains("not a data directory"));
 
-    let mut log = open(&data);
-    for slot in 1..50 {
-        log.write(vec![accepted(slot, 1, value(slot, 9))]).unwrap();
-    }
-    log.write(vec![Write::Committed(Slot::new(40))]).unwrap();
+    let log = written_log(&data);
     for verb in ["inspect", "verify", "export"] {
         let words = complaint(&paxos_wal(&[verb, home]), 1);
         assert!(

@@ -10,7 +10,6 @@ mod allow_copy;
 mod args;
 mod ask;
 mod backup;
-#[cfg(feature = "service")]
 mod backups;
 mod can_stop;
 mod change;
@@ -19,7 +18,6 @@ mod cluster;
 mod decommission;
 mod dispute;
 mod drain;
-#[cfg(feature = "service")]
 mod dump;
 mod export;
 mod groups;
@@ -34,21 +32,15 @@ mod progress;
 mod raise;
 mod recover;
 mod recover_groups;
-#[cfg(feature = "service")]
 mod remote;
 mod removed;
-#[cfg(feature = "service")]
 mod restore;
 mod retire;
-#[cfg(feature = "service")]
 mod secret;
-#[cfg(feature = "service")]
 mod slot;
 mod snapshot;
 mod status;
-#[cfg(feature = "service")]
 mod supersede;
-#[cfg(feature = "service")]
 mod survivors;
 mod transfer;
 mod trim;
@@ -111,9 +103,7 @@ fn run() -> Result<(), Failure> {
         Verb::Drain(target) => drain::run(&target, Request::Drain),
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Retire { group, yes, target } => retire::run(&target, group, yes),
-        #[cfg(feature = "service")]
         Verb::Backups { url, json } => backups::list(url, json),
-        #[cfg(feature = "service")]
         Verb::Verify { url, all } => backups::verify(url, all),
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::ClearAlarm(target) => alarm::run(&target),
@@ -122,20 +112,15 @@ fn run() -> Result<(), Failure> {
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Backup { target, url } => backup::run(&target.choose()?, url),
         Verb::Export { target, file, as_is } => export::run(&target, &file, as_is),
-        #[cfg(feature = "service")]
         Verb::Dump { source, group } => dump::run(&source, group),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
-        #[cfg(feature = "service")]
         Verb::Log(LogVerb::Show(target)) => slot::run(&target),
-        #[cfg(feature = "service")]
         Verb::Restore { backup, dir, address, before } => {
             restore::run(&backup, &dir, &address, before)
         }
-        #[cfg(feature = "service")]
         Verb::Supersede { target, clusters } => supersede::run(&target, &clusters),
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::RecoverGroups(arguments) => recover_groups::run(&arguments),
-        #[cfg(feature = "service")]
         Verb::Secret { client } => secret::run(client),
     }
 }

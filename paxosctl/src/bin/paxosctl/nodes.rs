@@ -14,7 +14,6 @@ const SOCKET: &str = "admin.sock";
 pub(crate) const NONE_GIVEN: &str =
     "name a node by its directory or as HOST:PORT, or set PAXOS_PEERS; see paxosctl --help";
 /// How long the peers get to answer, when no node is named.
-#[cfg(feature = "service")]
 const PEERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Returns the node as `HOST:PORT`, if it has that form and is no file.
@@ -25,7 +24,6 @@ pub(crate) fn as_address(node: &Path) -> Option<&str> {
 }
 
 /// Returns one of the peers in the environment, or all members of their cluster.
-#[cfg(feature = "service")]
 fn from_environment(wants_all: bool) -> Result<Vec<PathBuf>, Failure> {
     let addresses = if wants_all {
         crate::remote::all_members(PEERS_TIMEOUT)?
@@ -33,11 +31,6 @@ fn from_environment(wants_all: bool) -> Result<Vec<PathBuf>, Failure> {
         vec![crate::remote::any_peer(PEERS_TIMEOUT)?]
     };
     Ok(addresses.into_iter().map(PathBuf::from).collect())
-}
-
-#[cfg(not(feature = "service"))]
-fn from_environment(_: bool) -> Result<Vec<PathBuf>, Failure> {
-    Err(Failure::Usage(NONE_GIVEN.to_owned()))
 }
 
 /// Like [`sockets`], but stands for all members if no node is named.

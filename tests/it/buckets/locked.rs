@@ -7,9 +7,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use paxos::Settings;
-use paxos::operations::backup_store::Destination;
-
-use super::destinations::{id, listed, store};
+use paxos::operations::backup_store::{BackupId, Destination, Manifest, StoredBackup};
+use paxos_core::ids::ClusterId;
 
 /// The MD5 of `x`, in Base64.
 const CHECKSUM_OF_X: &str = "ndTkYSaMgDT1yFZOFVxnpg==";
@@ -78,6 +77,11 @@ fn serve(bucket: &Mutex<Bucket>, mut socket: TcpStream) -> io::Result<()> {
     socket.write_all(if head.starts_with("HEAD") { &[] } else { &reply })
 }
 
+fn id(day: u8) -> BackupId {
+    let cluster = ClusterId::new(1);
+    format!("{cluster}/202701{day:02}T000000.000Z-0123456789abcdef").try_into().unwrap()
+}
+
 #[tokio::test]
 async fn locked_bucket_takes_backups_and_loses_the_old_ones_once_their_lock_has_ended() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -96,16 +100,27 @@ async fn locked_bucket_takes_backups_and_loses_the_old_ones_once_their_lock_has_
     });
 
     for day in 1..=2 {
-        store(&destination, &id(1, day), b"x").await;
+        let mut upload = destination.create(&id(day), "data", 1).await.unwrap();
+        upload.write(b"x").await.unwrap();
+        let mut manifest = Manifest::default();
+        manifest.files.push(upload.finish().await.unwrap());
+        destination.commit(&id(day), &manifest).await.unwrap();
     }
     let prune = async |refusal| {
         bucket.lock().unwrap().refusal = refusal;
-        destination.prune(&id(1, 2), 1).await
+        destination.prune(&id(2), 1).await
+    };
+    let listed = async || {
+        let mut ids = Vec::new();
+        for backup in destination.list().await.unwrap() {
+            ids.push(StoredBackup::open(&destination, &backup).await.unwrap().id().clone());
+        }
+        ids
     };
 
     prune(Some("User immutable-backups is not authorized")).await.unwrap_err();
     prune(Some("Access Denied because object protected by object lock")).await.unwrap();
-    assert_eq!(listed(&destination).await.len(), 2);
+    assert_eq!(listed().await.len(), 2);
     prune(None).await.unwrap();
-    assert_eq!(listed(&destination).await, [id(1, 2)]);
+    assert_eq!(listed().await, [id(2)]);
 }

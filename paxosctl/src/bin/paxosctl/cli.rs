@@ -129,9 +129,7 @@ fn with_examples(command: Command, parents: &str) -> Command {
 
 /// Returns the examples whose words begin with `prefix`, which ends in a space.
 fn examples(prefix: &str) -> Vec<&'static str> {
-    let is_built = |line: &&str| cfg!(feature = "service") || *line != "paxosctl secret";
-    let lines = EXAMPLES.lines().filter(is_built);
-    lines.filter(|line| format!("{line} ").starts_with(prefix)).collect()
+    EXAMPLES.lines().filter(|line| format!("{line} ").starts_with(prefix)).collect()
 }
 
 /// Separates the words of the verb from the other arguments.

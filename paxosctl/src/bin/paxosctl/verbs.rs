@@ -394,7 +394,6 @@ pub(crate) enum Verb {
     ///
     /// It reads an App or tables without their program, and changes no file. For a running node,
     /// first write a file with `export`. Tables need a paxosctl that is built with that feature.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Dump {
         /// A node's directory, a file of `export`, or the directory or URL of backups
@@ -434,7 +433,6 @@ pub(crate) enum Verb {
     /// Contacts no node. A bucket's endpoint and key come from the same variables as a node's:
     /// PAXOS_BACKUP_ENDPOINT, PAXOS_BACKUP_ACCESS_KEY_ID and PAXOS_BACKUP_SECRET_ACCESS_KEY, or
     /// PAXOS_CONFIG. The exit code is 1 if there is no backup.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     #[allow(clippy::doc_markdown, reason = "help text is not Markdown")]
     Backups {
@@ -449,7 +447,6 @@ pub(crate) enum Verb {
     ///
     /// Takes the URL of one backup, a URL under which to find the newest, or a file from `export`.
     /// Contacts no node; see `paxosctl backups --help` for a bucket's key.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     #[allow(clippy::doc_markdown, reason = "help text is not Markdown")]
     Verify {
@@ -464,7 +461,6 @@ pub(crate) enum Verb {
     ///
     /// Give the same secret to every node, in PAXOS_SECRET or in the file that
     /// PAXOS_SECRET_FILE names. Anyone who has it can join the cluster.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     #[allow(clippy::doc_markdown, reason = "this is help text")]
     Secret {
@@ -477,7 +473,6 @@ pub(crate) enum Verb {
     /// Stop the old cluster first. The other nodes join the restored one when they start with
     /// empty directories. A bucket's endpoint and keys come from the environment, as for a node.
     /// It waits out an outage of the bucket. If it is interrupted, run it again, and it continues.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Restore {
         /// The URL of a backup, a destination for its newest one, or a file of `paxosctl export`
@@ -495,7 +490,6 @@ pub(crate) enum Verb {
     ///
     /// Use it when `paxosctl health` prints it. The node may be running, waiting or stopped. The
     /// other cluster's nodes stop when they hear of the order, and keep their directories.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Supersede {
         #[command(flatten)]
@@ -519,7 +513,6 @@ pub(crate) enum LogVerb {
     ///
     /// Use it when a replica stops with "the state machine failed in slot N". Commands of another
     /// codec than CBOR are shown as bytes. The directory is not modified.
-    #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Show(crate::slot::Target),
 }

@@ -60,13 +60,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let recovery = match method.map_err(|error| failed(&error))? {
         RecoveryMethod::Resumed(recovery) => recovery,
         RecoveryMethod::OneLog(survey) => recover_log(*survey, arguments)?,
-        #[cfg(feature = "service")]
         RecoveryMethod::Survivors => crate::survivors::recover(arguments)?,
-        #[cfg(not(feature = "service"))]
-        RecoveryMethod::Survivors => {
-            let why = "this needs a paxosctl with the feature `service`";
-            return Err(Failure::Failed(why.to_owned()));
-        }
     };
     print_recovery(&recovery, target.json);
     Ok(())

@@ -110,7 +110,6 @@ pub(crate) fn send(socket: &Path, request: Request) -> Answers {
 
 /// Sends `request` and forwards each answer, until the last one or until either end closes.
 fn exchange(socket: &Path, request: &Request, answers: &Sender) -> Result<(), RequestError> {
-    #[cfg(feature = "service")]
     if let Some(address) = crate::nodes::as_address(socket) {
         return crate::remote::exchange(address, request, answers);
     }

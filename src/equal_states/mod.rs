@@ -1,6 +1,8 @@
 //! The protocols that keep the replicas' states equal: audits, skips of commands that panic, and
 //! the steps of migrations. docs/equal-states.md explains them.
 
+pub(crate) mod agreed;
+pub(crate) mod agreement;
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 pub(crate) mod audit;
 #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only for apps"))]

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::base::clock::Clock;
 use crate::base::home::HomeRuntime;
 use crate::base::problem::{Problem, Problems};
+use crate::equal_states::agreed::Agreed;
 use crate::equal_states::audit::{SharedAudit, Standing};
 use crate::equal_states::migration_step::Build;
 use crate::equal_states::skips::SharedSkips;
@@ -174,6 +175,7 @@ pub(crate) struct Shared {
     pub(crate) audit: OnceLock<Arc<SharedAudit>>,
     /// Present if it does so with tables.
     pub(crate) skips: OnceLock<Arc<SharedSkips>>,
+    pub(crate) agreed: Agreed,
     /// Present if the state machine lists migrations.
     migrations: Mutex<Option<Arc<dyn Migrations>>>,
     /// The name of the application, for backups.
@@ -270,6 +272,7 @@ impl Shared {
             links_so_far: Mutex::default(),
             is_catalog: AtomicBool::new(false),
             audit: OnceLock::new(),
+            agreed: Agreed::default(),
             skips: OnceLock::new(),
             migrations: Mutex::new(None),
             application: OnceLock::new(),

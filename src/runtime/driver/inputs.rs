@@ -544,6 +544,9 @@ impl Driver {
             AuditEvent::CopyAbandoned(source) => {
                 self.comparisons.on_copy_abandoned(&self.env, source);
             }
+            AuditEvent::Opinion(slot, opinion) => {
+                self.comparisons.on_own_opinion(deps!(self, comparisons), slot, opinion);
+            }
             AuditEvent::Captured { pauses_long } => self.snapshots.on_captured(pauses_long),
             AuditEvent::Recorded { pause } => self.snapshots.on_recorded(pause, now),
             AuditEvent::Image(image) => self.snapshots.offer_repair_image(image),

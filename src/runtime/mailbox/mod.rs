@@ -249,6 +249,8 @@ pub(crate) enum CatchUpEvent {
 pub(crate) enum AuditEvent {
     /// It hashed the state.
     Report(Inspected),
+    /// It applied this slot while the members' builds differ, and the tables have this digest.
+    Opinion(Slot, Option<u128>),
     /// It applies commands again after [`ApplyMsg::Record`].
     Captured { pauses_long: bool },
     /// That record is written, skipped or has failed. The next one should wait for `pause`.

@@ -1,5 +1,6 @@
 //! The `TableApp` trait: its keys, its file, changes between releases, and whole clusters.
 
+mod agreement;
 mod cluster;
 mod first_levels;
 mod hotel;

@@ -207,7 +207,10 @@ impl Audit {
             AuditFrame::ConfirmedWithPast(past) => self.on_confirmed(group, slot, Some(past)),
             AuditFrame::PastOfSource(past) => self.standing.on_past_of_source(slot, past),
             AuditFrame::Verified if !group.is_being_replaced() => self.standing.on_verified(slot),
-            AuditFrame::Verified | AuditFrame::Turn(_) | AuditFrame::Skip(_) => {}
+            AuditFrame::Verified
+            | AuditFrame::Turn(_)
+            | AuditFrame::Skip(_)
+            | AuditFrame::Opinion(_) => {}
         }
 
         if before != (self.standing.is_unverified(), self.standing.unconfirmed_panic()) {

@@ -229,6 +229,8 @@ pub(crate) enum AuditFrame {
     PastOfSource(Option<Past>),
     /// About no check: an encoded frame of the rules on panics.
     Skip(Vec<u8>),
+    /// About no check: the digest of the sender's tables after that slot, or `None` if it abstains.
+    Opinion(Option<u128>),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -290,6 +292,7 @@ impl AuditFrame {
             | Self::PastOfSource(_)
             | Self::Turn(_)
             | Self::Skip(_)
+            | Self::Opinion(_)
             | Self::Recheck
             | Self::Verified => None,
         }

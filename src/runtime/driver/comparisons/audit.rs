@@ -7,6 +7,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use paxos_core::port::DiskSpace;
 
+use super::agreement::release_through;
 use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
@@ -41,6 +42,7 @@ impl Comparisons {
                 Output::Send(to, slot, frame) => self.send_audit(deps, to, slot, frame),
                 Output::Confirmed(slot) => {
                     self.confirm_state(deps.env, slot);
+                    release_through(deps.env, slot);
                     deps.env.mark_status_changed();
                 }
                 Output::ResumeRequests => {
@@ -89,6 +91,9 @@ impl Comparisons {
         slot: Slot,
         frame: AuditFrame,
     ) {
+        if let AuditFrame::Opinion(opinion) = frame {
+            return self.on_peer_opinion(deps, from, slot, opinion);
+        }
         self.drive_audit(deps, |audit, group| audit.on_frame(group, (from, origin), slot, frame));
     }
 
@@ -109,6 +114,7 @@ impl Comparisons {
         is_history_verified: bool,
         now: Time,
     ) -> Option<Verdict> {
+        self.abstain_if_unusable(deps);
         let audit = deps.env.shared.audit.get()?;
         let (proposal, outputs) = audit.drive(|audit| audit.tick(&self.view(deps), now));
         let mut verdict = None;

@@ -2,6 +2,7 @@
 //!
 //! The decisions are made in `equal_states`, without I/O.
 
+mod agreement;
 mod audit;
 mod divergence;
 mod skips;
@@ -13,6 +14,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::replica::Replica;
 
 use self::skips::Skipping;
+use crate::equal_states::agreement::Agreement;
 use crate::equal_states::audit::Comparison;
 use crate::runtime::driver::{ClockWatch, Env, Links, Log, ProgressTracker, Snapshots};
 use crate::types::error::StopReason;
@@ -24,6 +26,7 @@ pub(super) struct Comparisons {
     /// The slot at which a majority had another digest, and the stop that waits for a verdict.
     outvoted: Option<Box<(Slot, StopReason)>>,
     skipping: Skipping,
+    agreement: Agreement,
     /// As leader, the batches of requests that each member has taken since the last check.
     batches: BTreeMap<ReplicaId, u64>,
 }

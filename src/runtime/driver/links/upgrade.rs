@@ -68,6 +68,8 @@ pub(crate) const PASTS: u64 = 1 << 27;
 pub(crate) const SKIPS: u64 = 1 << 29;
 /// The node understands a request for a copy that names the requester's last confirmation.
 pub(crate) const CONFIRMATIONS: u64 = 1 << 25;
+/// The node sends the digest of its tables after each slot while builds differ.
+pub(crate) const AGREEMENT: u64 = 1 << 24;
 /// The bits from this one on hold the [`Build`] of a node that lists migrations, or is not audited.
 const BUILD_SHIFT: u32 = 32;
 /// The backoff between announcements grows to this many election timeouts.
@@ -211,7 +213,7 @@ impl Links {
         let features = features
             | match env.audit_subject() {
                 Some(Subject::App) => AUDITS | EVIDENCE | PASTS,
-                Some(Subject::Tables) => TABLE_AUDITS | PASTS | SKIPS | CONFIRMATIONS,
+                Some(Subject::Tables) => TABLE_AUDITS | PASTS | SKIPS | CONFIRMATIONS | AGREEMENT,
                 None => 0,
             };
         let build = env.shared.migrations().map(|migrations| migrations.build());

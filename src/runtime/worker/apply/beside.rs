@@ -6,15 +6,18 @@
 
 use std::sync::Arc;
 
-use paxos_core::ids::Time;
+use paxos_core::ids::{Slot, Time};
+use tokio::time::timeout;
 use tracing::Span;
 
-use super::inbox::ApplyInbox;
+use super::inbox::{ApplyInbox, SWEEP_INTERVAL};
 use crate::base::task::spawn_task;
+use crate::equal_states::agreed::Slots;
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::reply::{AnswerSender, Query, Waiter};
 use crate::runtime::pipeline::waiters::{Limit, Waiting};
 use crate::runtime::shared::Shared;
+use crate::runtime::status::Leadership;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::{AnswerQueries, QueryCallers, QueryFailure};
 
@@ -25,7 +28,7 @@ pub(super) struct ReadsBeside<Q, A> {
     callers: Callers<A>,
 }
 
-impl<Q: 'static, A: Send + 'static> ReadsBeside<Q, A> {
+impl<Q: Send + 'static, A: Send + 'static> ReadsBeside<Q, A> {
     pub(super) fn new(
         answer_queries: AnswerQueries<Q, A>,
         inbox: &ApplyInbox,
@@ -54,9 +57,17 @@ impl<Q: 'static, A: Send + 'static> ReadsBeside<Q, A> {
         self.callers.waiting += 1;
     }
 
-    pub(super) fn start(self) {
-        if !self.queries.is_empty() {
-            spawn_task((self.answer_queries)(self.queries, Box::new(self.callers)));
+    /// Answers the reads, once most voters have agreed on the slot `unagreed`. Rule H28.
+    pub(super) fn start(self, unagreed: Option<Slot>) {
+        let Self { answer_queries, queries, mut callers } = self;
+        match unagreed {
+            _ if queries.is_empty() => {}
+            None => drop(spawn_task(answer_queries(queries, Box::new(callers)))),
+            Some(slot) => drop(spawn_task(Box::pin(async move {
+                if callers.await_agreement(slot).await {
+                    answer_queries(queries, Box::new(callers)).await;
+                }
+            }))),
         }
     }
 }
@@ -87,6 +98,32 @@ impl<A> Callers<A> {
         let answer = if self.shared.is_damaged() { Err(Rejection::Diverged) } else { answer };
         // The caller may have stopped waiting.
         let _ = caller.reply_tx.send(answer.map_err(ClientError::Rejected));
+    }
+}
+
+impl<A: Send> Callers<A> {
+    /// Returns false once no caller waits any more.
+    async fn await_agreement(&mut self, slot: Slot) -> bool {
+        let mut agreed_rx = self.shared.agreed.subscribe();
+        loop {
+            let Slots { agreed, discarded } = *agreed_rx.borrow_and_update();
+            let is_lost = discarded >= slot || self.shared.is_diverged();
+            // Only stale reads come due without a leader, and those must not need the peers.
+            let is_alone = *self.shared.leadership.borrow() == Leadership::Unknown;
+            if !is_lost && (agreed >= slot || is_alone) {
+                return true;
+            }
+
+            for position in 0..self.by_position.len() {
+                if self.is_waiting(position) && is_lost {
+                    self.finish(position, Err(Rejection::Diverged));
+                }
+            }
+            if self.is_empty() {
+                return false;
+            }
+            let _is_late = timeout(SWEEP_INTERVAL, agreed_rx.changed()).await;
+        }
     }
 }
 

@@ -72,6 +72,8 @@ pub(super) struct Auditor {
     seen: BTreeMap<ReplicaId, Incarnation>,
     /// The running peers for which the last check has waited in vain.
     lagging: Vec<ReplicaId>,
+    /// The absent voters, if the last verdict kept no state. Their removal may let the next one decide.
+    missed: Vec<ReplicaId>,
     /// Since when checks have lacked the report of a member.
     incomplete_since: Option<Time>,
 }
@@ -304,6 +306,7 @@ impl Auditor {
             && (committed > Slot::ZERO && group.audited_peers().next().is_some() || is_diverged)
             && (committed > self.covered
                 || has_peer_outside(&self.asked)
+                || self.missed.iter().any(|id| !group.is_voter(*id))
                 || self.omissions(group.id()) > 0)
         {
             self.step = self.schedule(now);
@@ -373,6 +376,8 @@ impl Auditor {
             group.audited_peers().filter(|peer| is_awaited(*peer)).map(|(id, _)| id).collect();
         let members = group.members().count();
         let verdict = check.verdict(group, self.subject, self.may_guess);
+        let is_missed = |id: &ReplicaId| group.is_voter(*id) && !reports.contains_key(id);
+        self.missed = group.members().filter(|id| verdict.kept.is_empty() && is_missed(id)).collect();
         self.asked.retain(|id, _| reports.contains_key(id));
         self.incomplete_since = (reports.len() + usize::from(is_partial) < members)
             .then(|| self.incomplete_since.unwrap_or(now));

@@ -102,8 +102,8 @@ fn member_whose_answer_was_given_up_does_not_bring_it_back() {
         let (cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
         let third = restart::<FIXED>(&cluster, 2, FIRST).await;
         assert_eq!(third.execute(check_in("2", EMILE)).await, Ok(Ok(())));
-        kill(&cluster, &[0, 1]).await;
-        cluster.stop(2).await;
+        // The third node must not commit a slot with votes that the copied files lack.
+        tokio::join!(biased; kill(&cluster, &[0, 1]), cluster.stop(2));
 
         let nodes = join_all([0, 1].map(|index| open::<FAULTY>(&cluster, index))).await;
         warning(&nodes[..1], STUCK).await;

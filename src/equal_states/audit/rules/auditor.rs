@@ -377,7 +377,8 @@ impl Auditor {
         let members = group.members().count();
         let verdict = check.verdict(group, self.subject, self.may_guess);
         let is_missed = |id: &ReplicaId| group.is_voter(*id) && !reports.contains_key(id);
-        self.missed = group.members().filter(|id| verdict.kept.is_empty() && is_missed(id)).collect();
+        self.missed =
+            group.members().filter(|id| verdict.kept.is_empty() && is_missed(id)).collect();
         self.asked.retain(|id, _| reports.contains_key(id));
         self.incomplete_since = (reports.len() + usize::from(is_partial) < members)
             .then(|| self.incomplete_since.unwrap_or(now));

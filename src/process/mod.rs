@@ -44,5 +44,5 @@ pub use self::error::ProcessError;
 pub use self::listener::{Connection, Listener, bind};
 pub use self::monitor::monitor;
 pub use self::port::Port;
-pub use self::program::{Process, Stopping, block_on, run, run_with};
+pub use self::program::{Process, Stopping, block_on, run, run_with, serve};
 pub use self::signals::{Ended, Signals};

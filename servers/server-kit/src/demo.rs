@@ -1,14 +1,20 @@
-//! The directory and the loopback ports of three hosts that run in one process.
+//! The directory, the loopback ports and the supervision of three hosts that run in one process.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fs, io};
 
+use futures::future::{join_all, select_all, try_join_all};
+use paxos::HostService;
+use paxos::process::console::say;
+use paxos::process::systemd;
 use paxos_storage::atomic::{Access, Fsync, write_atomically};
 use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::watch;
 
 use crate::listen::bind;
+use crate::program::Supervisor;
 
 /// The number of hosts.
 pub const HOSTS: u16 = 3;
@@ -94,6 +100,42 @@ impl Demo {
         let secret = keep(&self.data, SECRET_FILE, initial)?.parse();
         secret.map_err(|error| format!("{}: {error}", self.data.join(SECRET_FILE).display()))
     }
+}
+
+/// Runs each host's server until a signal arrives or a host stops by itself, and then closes all
+/// ports before any host. Prints `banner` once all are ready. `stopped` precedes a host's failure.
+pub async fn serve<F: Future<Output = ()> + Send + 'static>(
+    mut supervisor: Supervisor,
+    stopped: &str,
+    banner: &str,
+    hosts: Vec<(HostService, impl FnOnce(watch::Receiver<bool>) -> F)>,
+) -> Result<(), String> {
+    let closing = watch::Sender::new(false);
+    let (hosts, servers): (Vec<_>, Vec<_>) = hosts
+        .into_iter()
+        .map(|(host, server)| (host, tokio::spawn(server(closing.subscribe()))))
+        .unzip();
+
+    let running = async {
+        if try_join_all(hosts.iter().map(HostService::ready)).await.is_ok() {
+            say(banner);
+            systemd::notify_ready();
+        }
+        select_all(hosts.iter().map(|host| Box::pin(host.stopped()))).await;
+    };
+    supervisor.run(running).await;
+
+    let stopping = async {
+        closing.send_replace(true);
+        for error in join_all(servers).await.into_iter().filter_map(Result::err) {
+            tracing::error!(%error, "the task of the client port failed");
+        }
+        let ended = join_all(hosts.iter().map(HostService::shutdown)).await;
+        let ended = ended.into_iter().collect::<Result<(), _>>();
+        ended.map_err(|error| format!("{stopped}: {error}"))
+    };
+    let probes: Vec<_> = hosts.iter().map(HostService::probes).collect();
+    supervisor.stop(&probes, stopping).await
 }
 
 /// Returns the base port that the directory remembers, or else the given one.

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::{fs, io};
 
-use paxos::Settings;
 use paxos_storage::atomic::{Access, Fsync, write_atomically};
 use tokio::net::TcpListener;
 
@@ -23,12 +22,6 @@ pub struct Protections {
 pub async fn bind(address: &str, purpose: &str, flag: &str) -> Result<TcpListener, String> {
     let listener = paxos::process::bind(purpose, address).await;
     listener.map_err(|error| format!("{error}; choose another with {flag}"))
-}
-
-/// Listens on the address of the setting `status`, if there is one.
-pub async fn bind_status(settings: &Settings) -> Result<Option<TcpListener>, String> {
-    let Some(address) = &settings.status else { return Ok(None) };
-    bind(address, "probes", "--status").await.map(Some)
 }
 
 /// Listens for clients, and makes the directory remember the address as `clients`.

@@ -8,14 +8,6 @@ use paxos::process::log;
 use paxos::settings::LogFormat;
 use tracing::Level;
 
-/// Returns the level and the format that the environment asks for. The server's own `variable`
-/// overrides the setting `log_level`.
-pub fn configured(variable: &str, default: Level) -> Result<(Level, LogFormat), String> {
-    let settings = settings()?;
-    let level = env::var(variable).ok().and_then(|level| level.parse().ok());
-    Ok((level.or(settings.log_level).unwrap_or(default), settings.log_format))
-}
-
 fn settings() -> Result<Settings, String> {
     // The node reads the settings again, so this must not consume a pipe that one of them names.
     let names = ["PAXOS_LOG_LEVEL", "PAXOS_LOG_FILTER", "PAXOS_LOG_FORMAT"];
@@ -25,8 +17,8 @@ fn settings() -> Result<Settings, String> {
     settings.with_vars(variables).map_err(|error| error.to_string())
 }
 
-/// Starts the log as it is [`configured`], with the setting `log_filter`. The server's own
-/// `variable` may hold a filter too.
+/// Starts the log as the settings in the environment say. The server's own `variable` overrides them
+/// with a level or a filter.
 pub fn start_configured(variable: &str, default: Level) -> Result<(), String> {
     start_with_flags(variable, default, None, None)
 }

@@ -12,7 +12,7 @@ use crate::usage::{address, addresses};
 pub type Addresses = Vec<String>;
 
 /// Flags that override the library's settings of the same names.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
 pub struct NodeFlags {
     /// The node's directory, created if it is missing
     #[arg(long, value_name = "DIR")]

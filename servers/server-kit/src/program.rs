@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use clap::Parser;
 use paxos::operations::admin::Probes;
 use paxos::process::console::{self, say};
-use paxos::process::{Ended, Signals};
+use paxos::process::{self, Ended, Process, ProcessError, Signals};
+use paxos::{HostService, ServiceError, Settings};
+use tokio::sync::watch;
 
 use crate::usage::{self, Parsed};
 
@@ -44,7 +46,66 @@ pub fn run_with_parser<T>(
     outcome.map_or(failure, |()| ExitCode::SUCCESS)
 }
 
-/// The [`Signals`] of a server, which announces them on standard output.
+/// Runs the node of a `run` command as [`process::run_with`] does, with the servers' messages.
+/// `stopped` precedes the cause if the node stops by itself.
+pub async fn serve(
+    name: &str,
+    stopped: &str,
+    settings: Settings,
+    start: impl AsyncFnOnce(&mut Process) -> Result<HostService, String>,
+) -> Result<(), String> {
+    let serving = process::serve(Some(name), settings, async |process| Ok(start(process).await?));
+    // The errors of `start` are plain text, so these types come only from the library's own steps.
+    Box::pin(serving).await.map_err(|error| {
+        if error.is::<ServiceError>() {
+            format!("{stopped}: {error}")
+        } else if matches!(error.downcast_ref::<ProcessError>(), Some(ProcessError::Listen { .. }))
+        {
+            format!("{error}; choose another with --status")
+        } else {
+            error.to_string()
+        }
+    })?;
+    say_stopped(name);
+    Ok(())
+}
+
+/// Runs the server of a client port. Its receiver becomes true when `until` has ended, which must
+/// not happen before the [stop](Process::stopping) has begun.
+pub fn spawn_until<F: Future<Output = ()> + Send + 'static>(
+    process: &mut Process,
+    until: impl Future<Output = ()> + Send + 'static,
+    server: impl FnOnce(watch::Receiver<bool>) -> F,
+) {
+    let (closing, closed) = watch::channel(false);
+    // In a task of its own, a busy `until` cannot delay new clients.
+    tokio::spawn(async move {
+        until.await;
+        closing.send_replace(true);
+    });
+
+    let server = server(closed);
+    process.spawn(async move {
+        server.await;
+        Ok(())
+    });
+}
+
+/// Prints `banner` when `host` is first ready.
+pub fn say_when_ready(host: HostService, banner: &'static str) {
+    tokio::spawn(async move {
+        if host.ready().await.is_ok() {
+            say(banner);
+        }
+    });
+}
+
+fn say_stopped(name: &str) {
+    say(format_args!("{name}: stopped; all acknowledged writes are on disk"));
+}
+
+/// The [`Signals`] of the modes that [`serve`] cannot run: those with several nodes in one process,
+/// or without the service layer.
 #[derive(Debug)]
 pub struct Supervisor {
     name: String,
@@ -75,7 +136,7 @@ impl Supervisor {
         stopping: impl Future<Output = Result<(), String>>,
     ) -> Result<(), String> {
         self.signals.drain(nodes, stopping).await??;
-        say(format_args!("{}: stopped; all acknowledged writes are on disk", self.name));
+        say_stopped(&self.name);
         Ok(())
     }
 }

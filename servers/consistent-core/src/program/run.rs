@@ -1,18 +1,18 @@
 //! `consistent-core run`: one member that founds or joins its cluster through [`paxos::service`].
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{self, try_join_all};
 use paxos::Settings;
-use paxos::operations::admin::Probes;
 use paxos::process::console::{self, say};
-use paxos::process::{Allowance, Port, monitor, systemd};
+use paxos::process::{Allowance, Port, systemd};
 use paxos::service::{Health, Opener, Service};
 use paxos::settings::{Codec, SettingsError};
 use paxos::types::cluster::{Epoch, Slot};
-use server_kit::listen::{bind_status, keep_protections};
-use server_kit::program::Supervisor;
+use server_kit::listen::keep_protections;
+use server_kit::program;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -58,6 +58,17 @@ struct Opened {
     was_empty: bool,
 }
 
+/// The ports of the URLs, which refuse connections until they listen.
+struct Bound {
+    client_ports: Vec<BoundPort>,
+    http_ports: Vec<BoundPort>,
+    metrics_ports: Vec<BoundPort>,
+    /// The limit and the certificates of the client and HTTP ports.
+    clients: Port,
+    /// The connections that the metrics ports share.
+    probes_max: usize,
+}
+
 /// Completes `flags.options`, and logs what the operator should know about the flags.
 fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, String> {
     console::log_to(flags.log_outputs())?;
@@ -78,7 +89,6 @@ fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, Stri
 
 /// Runs the member until a signal arrives or it stops by itself.
 pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
-    let mut supervisor = Supervisor::new("consistent-core")?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
     let deployment = configure(&mut flags, allowance)?;
 
@@ -87,21 +97,39 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
     let client_ports = try_join_all(deployment.client_urls.iter().map(BoundPort::bind)).await?;
     let http_ports = try_join_all(deployment.http_urls.iter().map(BoundPort::bind)).await?;
     let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(BoundPort::bind)).await?;
-    let mut status = bind_status(&deployment.settings).await?;
-    let opened = Probes::while_opening(&mut status, Box::pin(Opened::open(&deployment))).await?;
-    keep_protections(deployment.dir(), &deployment.protections(&flags))?;
-
     let probes_max = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
     let clients = Port::new("clients", allowance.clients - probes_max, tls.clone());
-    monitor(&opened.service.probes(), [clients.clone()]);
-    if let Some(listener) = status {
-        tokio::spawn(opened.service.probes().serve(listener));
-    }
+    let bound = Bound { client_ports, http_ports, metrics_ports, clients, probes_max };
 
+    let settings = deployment.settings.clone();
+    program::serve("consistent-core", "the member stopped", settings, async |process| {
+        let opened = Box::pin(Opened::open(&deployment)).await?;
+        keep_protections(deployment.dir(), &deployment.protections(&flags))?;
+        process.monitor(bound.clients.clone());
+        process.skip_ready_notification();
+
+        let host = opened.service.host();
+        let stop = process.stopping().begun();
+        process.spawn(serve(opened, flags, deployment, bound, stop));
+        Ok(host)
+    })
+    .await
+}
+
+/// Opens the ports as the member becomes able to answer on them, and drains them after `stop`.
+async fn serve(
+    opened: Opened,
+    flags: Flags,
+    deployment: Deployment,
+    bound: Bound,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let Bound { client_ports, http_ports, metrics_ports, clients, probes_max } = bound;
+    let tls = clients.tls().cloned();
     let mut tasks = JoinSet::new();
     let mut ports = Ports::default();
     let ready = Arc::new(OnceLock::<Member>::new());
-    let serve = async {
+    let serving = async {
         for port in metrics_ports {
             let ready = Arc::clone(&ready);
             let service = opened.service.clone();
@@ -136,18 +164,16 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
         banner(&flags.name, &member.roster, &deployment);
         ready.get_or_init(|| member);
         systemd::notify_ready();
-        Err(format!("the member stopped: {}", opened.service.stopped().await))
+        future::pending::<Result<(), String>>().await
     };
-    let outcome = supervisor.run(Box::pin(serve)).await.unwrap_or(Ok(()));
+    let outcome = tokio::select! {
+        outcome = Box::pin(serving) => outcome,
+        () = stop => Ok(()),
+    };
 
-    let stop = async {
-        ports.drain(deployment.settings.node.request_timeout).await;
-        tasks.shutdown().await;
-        let stopped = opened.service.shutdown().await;
-        outcome
-            .and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
-    };
-    supervisor.stop(&[opened.service.probes()], stop).await
+    ports.drain(deployment.settings.node.request_timeout).await;
+    tasks.shutdown().await;
+    outcome.map_err(io::Error::other)
 }
 
 impl Opened {

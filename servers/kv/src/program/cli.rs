@@ -9,7 +9,8 @@ use paxos::Consistency;
 use paxos::quic::Carrier;
 use paxos::types::cluster::ReplicaId;
 use resp_server::access::AccessOptions;
-use resp_server::usage::{self, Parsed, address, addresses, is_forbidden};
+use server_kit::node_flags::NodeFlags;
+use server_kit::usage::{self, Parsed, address, is_forbidden};
 
 use crate::limits::{
     LEASE_MILLIS, REPLICAS_MAX, SNAPSHOT_MIB, SNAPSHOT_MIB_DEFAULT, SNAPSHOT_RATE_DEFAULT, THREADS,
@@ -123,25 +124,11 @@ pub struct RunOptions {
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 pub struct NodeOptions {
-    /// The replica's directory, created if it is missing
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
-    /// [default: all interfaces, at the port of --peers]
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub listen: Option<String>,
+    #[command(flatten)]
+    pub node: NodeFlags,
     /// Listen for Redis clients [default: as last time, or 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub clients: Option<String>,
-    /// Serve /readyz, /livez and /metrics over HTTP, without authentication
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub status: Option<String>,
-    /// The peer addresses of the replicas that found the cluster, or of some that are members
-    #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
-    pub peers: Option<Hosts>,
-    /// The address at which peers reach this replica, if it is neither in --peers nor --listen
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub advertise: Option<String>,
     #[command(flatten)]
     pub run: RunOptions,
 }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use paxos::operations::admin::Probes;
 use paxos::process::console::say;
-use paxos::process::{Allowance, monitor};
+use paxos::process::{Allowance, Stopping};
 use paxos::service::{Health, Opener, Service};
 use paxos::settings::{Codec, SettingsError};
 use paxos::types::cluster::Slot;
@@ -12,9 +11,7 @@ use paxos::{Consistency, Settings};
 use resp_server::budget::Budget;
 use resp_server::listen::listen;
 use resp_server::server::Shared;
-use server_kit::listen::bind_status;
-use server_kit::program::Supervisor;
-use tokio::sync::watch;
+use server_kit::program::{serve, spawn_until};
 
 use crate::limits::CONNECTIONS_MAX;
 use crate::program::cli::NodeOptions;
@@ -27,56 +24,43 @@ use crate::store::{Command, Op, Query, Read};
 
 /// Runs the replica until a signal arrives or it stops by itself.
 pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
-    let mut supervisor = Supervisor::new("kv run")?;
     let access = options.run.access.load()?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().unwrap_or_default();
     let members = settings.peers.len().max(3);
-    let mut status = bind_status(&settings).await?;
 
-    let published = Published::default();
-    let opening = Box::pin(Opener::new(settings).machine(Machine::new(published.clone())));
-    let node = Probes::while_opening(&mut status, opening).await;
-    let node = node.map_err(|error| error.to_string())?;
-    let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
-    say(format_args!("clients on {clients}, data in {}", dir.display()));
+    serve("kv run", "the replica stopped by itself", settings.clone(), async |process| {
+        let published = Published::default();
+        let node = Box::pin(Opener::new(settings).machine(Machine::new(published.clone()))).await;
+        let node = node.map_err(|error| error.to_string())?;
+        let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
+        say(format_args!("clients on {clients}, data in {}", dir.display()));
 
-    let bound = memory::bound_besides_data(1, members);
-    let shared = Shared::new(Budget::for_process(), bound, allowance.clients, access);
-    monitor(&node.probes(), [shared.port()]);
-    if let Some(listener) = status {
-        tokio::spawn(node.probes().serve(listener));
-    }
+        let bound = memory::bound_besides_data(1, members);
+        let shared = Shared::new(Budget::for_process(), bound, allowance.clients, access);
+        process.monitor(shared.port());
+        let backend = ServiceBackend {
+            node: node.clone(),
+            consistency: options.run.reads,
+            published: published.clone(),
+            shared: Arc::clone(&shared),
+        };
 
-    let consistency = options.run.reads;
-    let (closing, closed) = watch::channel(false);
-    let backend = ServiceBackend {
-        node: node.clone(),
-        consistency,
-        published: published.clone(),
-        shared: Arc::clone(&shared),
-    };
-    let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
-    let running = async {
-        if node.ready().await.is_ok() {
-            paxos::process::systemd::notify_ready();
-        }
-        node.stopped().await
-    };
+        let host = node.host();
+        let sweeping = sweep(node, published, process.stopping());
+        spawn_until(process, sweeping, |closed| handler::serve(listener, backend, shared, closed));
+        Ok(host)
+    })
+    .await
+}
+
+/// Frees expired keys until the stop begins.
+async fn sweep(node: Service<Machine>, published: Published, stopping: Stopping) {
     tokio::select! {
-        _ = supervisor.run(running) => {}
+        () = stopping.begun() => {}
         () = sweeper::run(|| node.node(), &published) => {}
     }
-
-    let stopping = async {
-        closing.send_replace(true);
-        if let Err(error) = server.await {
-            tracing::error!(%error, "the Redis server task failed");
-        }
-        node.shutdown().await.map_err(|error| format!("the replica stopped by itself: {error}"))
-    };
-    supervisor.stop(&[node.probes()], stopping).await
 }
 
 /// Returns kv's limits, overridden by the environment and then by the flags.
@@ -96,13 +80,7 @@ fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, Set
     settings.node.trim_reserve_bytes = log_bytes;
     settings.wal.recycled_bytes_max = log_bytes;
 
-    let mut settings = settings.with_env()?;
-    settings.dir = options.dir.clone().or(settings.dir);
-    settings.listen = options.listen.clone().or(settings.listen);
-    settings.advertise = options.advertise.clone().or(settings.advertise);
-    settings.peers = options.peers.clone().unwrap_or(settings.peers);
-    settings.status = options.status.clone().or(settings.status);
-    Ok(settings)
+    options.node.settings(settings)
 }
 
 /// The [`Backend`] of a node that may not be a member yet.

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use paxos::process::Port;
 use paxos::process::acceptor::{Acceptor, Throttle};
 use paxos::process::tls::{Socket, Tls};
-use paxos::process::{Port, monitor};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -33,6 +33,13 @@ pub struct ServerOptions {
     pub tls: Option<Arc<Tls>>,
 }
 
+impl ServerOptions {
+    /// Returns a new port with these settings, for one broker.
+    pub fn port(&self) -> Port {
+        Port::new("clients", self.clients_max, self.tls.clone())
+    }
+}
+
 /// The state that the connections of one broker share.
 #[derive(Debug)]
 struct Server {
@@ -46,12 +53,11 @@ struct Server {
 /// Serves clients until `closing` becomes true, and then answers the requests that it has started.
 pub async fn serve(
     listener: TcpListener,
+    port: Port,
     broker: Broker,
     options: ServerOptions,
     closing: watch::Receiver<bool>,
 ) {
-    let port = Port::new("clients", options.clients_max, options.tls.clone());
-    monitor(&broker.host().probes(), [port.clone()]);
     let acceptor = Acceptor::for_port(listener, port);
 
     let server = Arc::new(Server {

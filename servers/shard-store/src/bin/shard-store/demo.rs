@@ -3,27 +3,33 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use paxos::process::Allowance;
+use paxos::process::{Allowance, monitor};
 use paxos::{Secret, Settings};
-use resp_server::limits::CONNECTIONS_MAX;
+use resp_server::budget::Budget;
+use resp_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use resp_server::server::Shared;
 use server_kit::demo::{Demo, DemoHost, HOSTS};
 use server_kit::listen::keep_protections;
+use server_kit::program::Supervisor;
 use shard_store::{Hosted, Options};
 
 use crate::cli::DemoOptions;
-use crate::host::Host;
+use crate::{STOPPED, host};
 
 const BASE_PORT_DEFAULT: u16 = 7400;
 /// The hosts share one clock, so any bound holds.
 const CLOCK_BOUND: Duration = Duration::from_millis(1);
 
-/// Opens the hosts, and returns them with the text to print when they are ready.
-pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), String> {
+/// Runs the hosts until a signal arrives or one of them stops by itself.
+pub(crate) async fn run(options: &DemoOptions) -> Result<(), String> {
+    let supervisor = Supervisor::new("shard-store")?;
+    let access = options.access.load()?;
     let allowance = Allowance::claim(HOSTS.into(), CONNECTIONS_MAX)?;
     let demo =
         Demo::prepare("shard-store", &options.data, options.base_port, BASE_PORT_DEFAULT).await?;
     let secret: Secret = demo.secret(&Secret::generate_text())?;
 
+    let budget = Budget::for_process();
     let mut hosts = Vec::new();
     let mut banner = String::new();
     for DemoHost { dir, clients, client_address, status, status_address, peer_address } in
@@ -37,7 +43,13 @@ pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), S
         let hosted = Hosted::open(settings, Options::new(CLOCK_BOUND)).await;
         let hosted = hosted.map_err(|error| error.to_string())?;
         keep_protections(&dir, &options.access.protections())?;
-        hosts.push(Host { hosted, clients, status: Some(status), clients_max: allowance.clients });
+
+        let service = hosted.service().clone();
+        let shared =
+            Shared::new(budget.clone(), BUFFERS_BYTES_MAX, allowance.clients, access.clone());
+        monitor(&service.probes(), [shared.port()]);
+        tokio::spawn(shard_store::status::serve(status, hosted.clone()));
+        hosts.push((service, move |closed| host::serve(clients, hosted, shared, closed)));
 
         let dir = dir.display();
         writeln!(
@@ -56,5 +68,5 @@ pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), S
          Ctrl-C stops the cluster. Its data is kept for the next start.\n\
          shard-store: ready"
     );
-    Ok((hosts, banner))
+    server_kit::demo::serve(supervisor, STOPPED, &banner, hosts).await
 }

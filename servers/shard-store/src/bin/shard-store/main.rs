@@ -18,17 +18,20 @@ mod workspace;
 use std::process::ExitCode;
 
 use paxos::operations::admin::Probes;
-use paxos::process::Allowance;
 use paxos::process::console::say;
-use resp_server::limits::CONNECTIONS_MAX;
+use paxos::process::{Allowance, block_on};
+use resp_server::budget::Budget;
+use resp_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use resp_server::listen::listen;
-use server_kit::listen::bind_status;
-use server_kit::program::Supervisor;
+use resp_server::server::Shared;
+use server_kit::listen::bind;
+use server_kit::program;
 use shard_store::Hosted;
 use tracing::Level;
 
 use crate::cli::{Cli, Mode, RunOptions};
-use crate::host::Host;
+
+const STOPPED: &str = "a host stopped by itself";
 
 /// See docs/adr/servers.md.
 #[global_allocator]
@@ -36,7 +39,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     server_kit::allocators::fit_to_limits();
-    server_kit::program::run("shard-store", start)
+    program::run("shard-store", start)
 }
 
 fn start(cli: Cli) -> Result<(), String> {
@@ -44,34 +47,46 @@ fn start(cli: Cli) -> Result<(), String> {
     let level = if cli.mode.is_some() { Level::INFO } else { Level::WARN };
     server_kit::log::start_configured("SHARD_STORE_LOG", level)?;
 
-    paxos::process::block_on(None, async {
-        let supervisor = Supervisor::new("shard-store")?;
-        let (access, (hosts, banner)) = match cli.mode {
-            Some(Mode::Run(options)) => (options.access.load()?, open(options).await?),
-            None => (cli.demo.access.load()?, demo::open(&cli.demo).await?),
-        };
-        host::run(hosts, &access, &banner, supervisor).await
-    })
+    match cli.mode {
+        Some(Mode::Run(options)) => block_on(None, run(options)),
+        None => block_on(None, demo::run(&cli.demo)),
+    }
 }
 
-/// Opens the host of `shard-store run`, and returns it with the text to print when it is ready.
-async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
+/// Runs the host of `shard-store run`.
+async fn run(options: RunOptions) -> Result<(), String> {
+    let access = options.access.load()?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = options.settings(allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
-    let mut status = bind_status(&settings).await?;
-    let status_address = settings.status.clone();
 
-    let opening = Box::pin(Hosted::open(settings, options.store_options()));
-    let hosted = Probes::while_opening(&mut status, opening).await;
-    let hosted = hosted.map_err(|error| error.to_string())?;
-    let (clients, address) = listen(&dir, options.clients, &options.access).await?;
-    say(format_args!("clients on {address}, data in {}", dir.display()));
+    // The status port has pages of its own, so the process must not serve it.
+    let mut of_process = settings.clone();
+    let status_address = of_process.status.take();
+    let mut status = match &status_address {
+        Some(address) => Some(bind(address, "probes", "--status").await?),
+        None => None,
+    };
 
-    if let Some(address) = status_address {
-        say(format_args!("status page on http://{address}/"));
-    }
+    program::serve("shard-store", STOPPED, of_process, async |process| {
+        let opening = Box::pin(Hosted::open(settings, options.store_options()));
+        let hosted = Probes::while_opening(&mut status, opening).await;
+        let hosted = hosted.map_err(|error| error.to_string())?;
+        let (clients, address) = listen(&dir, options.clients.clone(), &options.access).await?;
+        say(format_args!("clients on {address}, data in {}", dir.display()));
+        if let Some((listener, address)) = status.take().zip(status_address) {
+            say(format_args!("status page on http://{address}/"));
+            tokio::spawn(shard_store::status::serve(listener, hosted.clone()));
+        }
 
-    let host = Host { hosted, clients, status, clients_max: allowance.clients };
-    Ok((vec![host], "shard-store: ready".to_owned()))
+        let service = hosted.service().clone();
+        let shared =
+            Shared::new(Budget::for_process(), BUFFERS_BYTES_MAX, allowance.clients, access);
+        process.monitor(shared.port());
+        let stop = process.stopping().begun();
+        program::spawn_until(process, stop, |closed| host::serve(clients, hosted, shared, closed));
+        program::say_when_ready(service.clone(), "shard-store: ready");
+        Ok(service)
+    })
+    .await
 }

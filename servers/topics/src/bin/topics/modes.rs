@@ -1,16 +1,17 @@
-//! Opens the brokers of either mode, with their listeners.
+//! Runs three brokers in one process, or the single one of `topics run`.
 
 use std::path::Path;
+use std::time::Duration;
 
-use paxos::operations::admin::Probes;
-use paxos::process::Allowance;
 use paxos::process::console::say;
-use paxos::{Secret, Settings};
+use paxos::process::{Allowance, Stopping, monitor};
+use paxos::{HostService, Secret, Settings};
 use server_kit::demo::{Demo, HOSTS};
-use server_kit::listen::{bind_status, keep_protections, listen, remember, remembered};
-use tokio::net::TcpListener;
+use server_kit::listen::{keep_protections, listen, remember, remembered};
+use server_kit::program::{self, Supervisor};
+use tokio::time::timeout;
 use topics::broker::{Address, Broker};
-use topics::server::ServerOptions;
+use topics::server::{self, ServerOptions};
 
 use crate::cli::{CommonOptions, DemoOptions, RunOptions};
 
@@ -21,16 +22,9 @@ const CLIENTS_DEFAULT: &str = "127.0.0.1:9092";
 const FILES_MAX: usize = 2048;
 /// A new segment of the shared log is first filled with zeros. Reusing old ones saves those writes.
 const RECYCLED_BYTES_MAX: u64 = 256 << 20;
-
-/// The brokers of this process.
-#[derive(Debug)]
-pub(crate) struct Opened {
-    /// Each broker, with the listener for its clients.
-    pub(crate) brokers: Vec<(Broker, TcpListener)>,
-    pub(crate) server: ServerOptions,
-    /// The text to print when all are ready.
-    pub(crate) banner: String,
-}
+/// How long a stopping broker keeps serving while it hands its partitions over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+const STOPPED: &str = "a broker stopped by itself";
 
 /// One broker's share of the process's descriptors.
 struct Share {
@@ -59,8 +53,9 @@ impl Share {
     }
 }
 
-/// Opens three brokers on loopback.
-pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
+/// Runs three brokers on loopback.
+pub(crate) async fn demo(options: DemoOptions) -> Result<(), String> {
+    let supervisor = Supervisor::new("topics")?;
     let share = Share::claim(HOSTS, &options.common)?;
     let demo = Demo::prepare("topics", &options.data, options.base_port, BASE_PORT_DEFAULT).await?;
     let secret: Secret = demo.secret(&Secret::generate_text())?;
@@ -82,7 +77,14 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
             host.status_address,
             host.dir.display()
         ));
-        brokers.push((broker, host.clients));
+
+        let service = broker.host().clone();
+        let options = share.server.clone();
+        let port = options.port();
+        monitor(&service.probes(), [port.clone()]);
+        let clients = host.clients;
+        brokers
+            .push((service, move |closed| server::serve(clients, port, broker, options, closed)));
     }
 
     let banner = format!(
@@ -92,11 +94,11 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
          Ctrl-C stops the cluster. Its data is kept for the next start.\n\
          topics: ready"
     );
-    Ok(Opened { brokers, server: share.server, banner })
+    server_kit::demo::serve(supervisor, STOPPED, &banner, brokers).await
 }
 
-/// Opens the broker of `topics run`.
-pub(crate) async fn single(options: RunOptions) -> Result<Opened, String> {
+/// Runs the broker of `topics run`.
+pub(crate) async fn single(options: RunOptions) -> Result<(), String> {
     let share = Share::claim(1, &options.common)?;
     let settings = options.node.settings(share.adjust(Settings::default()));
     let settings = settings.map_err(|error| error.to_string())?;
@@ -105,21 +107,37 @@ pub(crate) async fn single(options: RunOptions) -> Result<Opened, String> {
     let clients = options.clients.clone().or_else(|| remembered(&dir, "clients"));
     let clients = clients.unwrap_or_else(|| CLIENTS_DEFAULT.to_owned());
     let address = advertised_address(&options, &dir, &clients, &settings.peers)?;
-    let mut status = bind_status(&settings).await?;
 
-    let broker_options = options.common.broker(address.clone(), share.open_files_max);
-    let opening = Box::pin(Broker::open(settings, broker_options));
-    let broker =
-        Probes::while_opening(&mut status, opening).await.map_err(|error| error.to_string())?;
-    let listener = listen(&dir, &clients, &options.common.port.protections()).await?;
-    remember(&dir, "advertise-clients", &address.to_string());
-    say(format_args!("clients on {clients}, advertised as {address}, data in {}", dir.display()));
-    if let Some(listener) = status {
-        tokio::spawn(broker.host().probes().serve(listener));
+    program::serve("topics", STOPPED, settings.clone(), async |process| {
+        let broker_options = options.common.broker(address.clone(), share.open_files_max);
+        let broker = Box::pin(Broker::open(settings, broker_options)).await;
+        let broker = broker.map_err(|error| error.to_string())?;
+        let listener = listen(&dir, &clients, &options.common.port.protections()).await?;
+        remember(&dir, "advertise-clients", &address.to_string());
+        let dir = dir.display();
+        say(format_args!("clients on {clients}, advertised as {address}, data in {dir}"));
+
+        let host = broker.host().clone();
+        let port = share.server.port();
+        process.monitor(port.clone());
+        let handed_over = hand_over(host.clone(), process.stopping());
+        program::spawn_until(process, handed_over, |closed| {
+            server::serve(listener, port, broker, share.server.clone(), closed)
+        });
+        program::say_when_ready(host.clone(), "topics: ready");
+        Ok(host)
+    })
+    .await
+}
+
+/// Waits for the stop and moves the leaders away. Clients use only leaders, so those move before the
+/// port closes.
+async fn hand_over(service: HostService, stopping: Stopping) {
+    stopping.begun().await;
+    let reachable = service.gossip().iter().filter(|host| host.is_reachable).count();
+    if let Some(host) = service.host().filter(|_| reachable > 1) {
+        let _still_led = timeout(HANDOVER_TIMEOUT, host.drain()).await;
     }
-
-    let banner = "topics: ready".to_owned();
-    Ok(Opened { brokers: vec![(broker, listener)], server: share.server, banner })
 }
 
 /// Returns the address that all brokers will give to clients for this one.

@@ -1,7 +1,7 @@
 //! Standard output and standard error that never block a running server.
 //!
 //! After [`start`], lines go through a bounded queue per stream and a thread writes them.
-//! docs/adr/operations.md explains why it is not `tracing-appender`.
+//! docs/adr/dependencies.md explains why it is not `tracing-appender`.
 //!
 //! # Invariants
 //!

@@ -19,7 +19,7 @@ fn runs_mark(gate: &str, mark: &str) -> bool {
     let body = between(&format!("\npart_{mark}() {{"), "\n}").unwrap_or_default();
 
     parts.split_whitespace().any(|part| part == mark)
-        && body.contains(&format!("tools/marked-tests {mark}"))
+        && body.contains(&format!("run_marked {mark}"))
 }
 
 #[test]
@@ -30,11 +30,6 @@ fn the_gate_runs_every_ignored_test() {
     for source in all() {
         let lines: Vec<_> = source.text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
-            // Only the short suite leaves these out.
-            if line.starts_with("#[cfg_attr(short_suite, ignore = \"whole suite: ") {
-                continue;
-            }
-
             let is_conditional = line.starts_with("#[cfg_attr(") && line.contains(", ignore");
             if !line.starts_with("#[ignore") && !line.starts_with("ignore = ") && !is_conditional {
                 continue;
@@ -43,8 +38,8 @@ fn the_gate_runs_every_ignored_test() {
             let (_, rest) = lines[index..].iter().find_map(|line| line.split_once("fn ")).unwrap();
             let name = rest.split('(').next().unwrap();
             let reason = line.strip_prefix("#[ignore = \"").unwrap_or_default();
-            let is_run = reason.split_once(": ").is_some_and(|(mark, _)| runs_mark(&gate, mark));
-            if !is_run && !NOT_TESTS.contains(&name) {
+            let mark = reason.split([':', '"']).next().unwrap();
+            if !runs_mark(&gate, mark) && !NOT_TESTS.contains(&name) {
                 orphans.push(format!("{}:{}: {name}", source.path, index + 1));
             }
         }

@@ -41,8 +41,7 @@ impl Program {
         let profile = examples.parent().unwrap_or(examples);
         let (dir, selector) = match self {
             Self::Kv => (examples, "--example"),
-            Self::ShardStore => (profile, "--package"),
-            Self::Paxosctl => (profile, "--bin"),
+            Self::ShardStore | Self::Paxosctl => (profile, "--bin"),
         };
 
         if std::env::var_os("CARGO").is_some() {

@@ -24,7 +24,7 @@ fn in_namespace() -> bool {
     if env::var_os("CARGO").is_some() {
         // With an example, cargo selects the tests' features, and builds no library again.
         let mut cargo = testkit::cargo_build(&profile());
-        cargo.args(["--workspace", "--bin", "paxosctl", "--example", "grpc"]);
+        cargo.args(["--bin", "paxosctl", "--example", "grpc"]);
         assert!(cargo.status().unwrap().success());
     }
     if !in_child_process(&["unshare", "--map-root-user", "--net"]) {

@@ -7,9 +7,14 @@ use paxos_core::trace::{Delivery, Event};
 use testkit::few_or_all;
 
 /// Number of seeds run per scenario.
-const SEEDS: u64 = few_or_all(2, 20);
+fn seeds() -> u64 {
+    few_or_all(2, 20)
+}
+
 /// Minimum number of ambushes per scenario. Some seeds have none, and others several.
-const AMBUSHES_MIN: u64 = few_or_all(1, SEEDS);
+fn ambushes_min() -> u64 {
+    few_or_all(1, seeds())
+}
 
 /// Runs a scenario for all seeds and returns the combined totals and the traces.
 fn aim(spot: Scenario) -> (Totals, Vec<Trace>) {
@@ -21,7 +26,7 @@ fn aim(spot: Scenario) -> (Totals, Vec<Trace>) {
         ..Limits::default()
     };
     let (mut totals, mut traces) = (Totals::default(), Vec::new());
-    for seed in 0..SEEDS {
+    for seed in 0..seeds() {
         let plan = Plan::for_scenario(seed, &limits, spot);
         let outcome = run_plan_on(&plan, &limits, |format| Box::new(SimDisk::new(format)));
         assert_eq!(outcome.violation, None, "{spot:?} {seed}");
@@ -51,12 +56,12 @@ fn faults(totals: &Totals, kind: FaultKind) -> u64 {
 fn leader_crash_and_pause_scenarios_trigger() {
     for spot in [Scenario::LeaderDiesBeforeItsSync, Scenario::LeaderDiesAfterItsSync] {
         let (totals, _) = aim(spot);
-        assert!(totals.ambushes_sprung >= AMBUSHES_MIN, "{spot:?}\n{totals}");
+        assert!(totals.ambushes_sprung >= ambushes_min(), "{spot:?}\n{totals}");
         assert!(totals.crashes >= totals.ambushes_sprung, "{spot:?}\n{totals}");
-        assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.elections > seeds(), "{spot:?}\n{totals}");
     }
     let (totals, _) = aim(Scenario::LeaderPaused);
-    assert!(totals.ambushes_sprung >= AMBUSHES_MIN && totals.pauses >= SEEDS, "{totals}");
+    assert!(totals.ambushes_sprung >= ambushes_min() && totals.pauses >= seeds(), "{totals}");
 }
 
 #[test]
@@ -81,16 +86,19 @@ fn leader_crash_scenario_hits_between_accept_and_fsync() {
 fn election_scenarios_trigger() {
     for spot in [Scenario::ManyBallots, Scenario::CampaignCut, Scenario::SplitAtElection] {
         let (totals, _) = aim(spot);
-        assert!(totals.ambushes_sprung >= AMBUSHES_MIN, "{spot:?}\n{totals}");
-        assert!(totals.partitions > 0 && totals.elections >= 2 * SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.ambushes_sprung >= ambushes_min(), "{spot:?}\n{totals}");
+        assert!(totals.partitions > 0 && totals.elections >= 2 * seeds(), "{spot:?}\n{totals}");
     }
     let (totals, traces) = aim(Scenario::NothingIsChosen);
-    assert!(lost(&traces, Kind::Accepted) as u64 >= SEEDS && totals.elections > SEEDS, "{totals}");
+    assert!(
+        lost(&traces, Kind::Accepted) as u64 >= seeds() && totals.elections > seeds(),
+        "{totals}"
+    );
     let (totals, traces) = aim(Scenario::PromisesLost);
-    assert!(lost(&traces, Kind::Promise) > 0 && totals.elections > SEEDS, "{totals}");
+    assert!(lost(&traces, Kind::Promise) > 0 && totals.elections > seeds(), "{totals}");
     for spot in [Scenario::Duel, Scenario::HalfDeafLeader] {
         let (totals, _) = aim(spot);
-        assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.elections > seeds(), "{spot:?}\n{totals}");
     }
 }
 
@@ -99,11 +107,11 @@ fn election_scenarios_trigger() {
 fn acceptor_and_disk_scenarios_trigger() {
     for spot in [Scenario::PromiserDies, Scenario::AcceptorDies, Scenario::DiesAtRecovery] {
         let (totals, _) = aim(spot);
-        assert!(totals.ambushes_sprung > 0 && totals.crashes >= SEEDS, "{spot:?}\n{totals}");
+        assert!(totals.ambushes_sprung > 0 && totals.crashes >= seeds(), "{spot:?}\n{totals}");
     }
     let (totals, _) = aim(Scenario::WholeCluster);
-    assert!(faults(&totals, FaultKind::CrashAll) >= SEEDS, "{totals}");
-    assert!(totals.crashes >= 3 * SEEDS, "{totals}");
+    assert!(faults(&totals, FaultKind::CrashAll) >= seeds(), "{totals}");
+    assert!(totals.crashes >= 3 * seeds(), "{totals}");
     // Every wiped replica must be refused before a run can end.
     let (totals, _) = aim(Scenario::Wiped);
     assert!(totals.wipes > 0 && totals.refusals >= totals.wipes, "{totals}");
@@ -114,14 +122,14 @@ fn acceptor_and_disk_scenarios_trigger() {
 fn late_and_lost_message_scenarios_trigger() {
     for spot in [Scenario::OldAcks, Scenario::OldProposals] {
         let (totals, _) = aim(spot);
-        assert_eq!(faults(&totals, FaultKind::Delay), SEEDS, "{spot:?}\n{totals}");
-        assert!(totals.elections > SEEDS, "{spot:?}\n{totals}");
+        assert_eq!(faults(&totals, FaultKind::Delay), seeds(), "{spot:?}\n{totals}");
+        assert!(totals.elections > seeds(), "{spot:?}\n{totals}");
     }
     let (totals, traces) = aim(Scenario::WatermarksLost);
     assert!(lost(&traces, Kind::Commit) > 0, "{totals}");
     let (totals, _) = aim(Scenario::LaggardLeads);
-    assert!(totals.values_fetched > 0 && faults(&totals, FaultKind::Sever) == SEEDS, "{totals}");
+    assert!(totals.values_fetched > 0 && faults(&totals, FaultKind::Sever) == seeds(), "{totals}");
     let (totals, _) = aim(Scenario::Clocks);
     let clocks = faults(&totals, FaultKind::ClockRate) + faults(&totals, FaultKind::WallClock);
-    assert!(clocks >= 3 * SEEDS, "{totals}");
+    assert!(clocks >= 3 * seeds(), "{totals}");
 }

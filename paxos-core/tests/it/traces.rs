@@ -11,11 +11,10 @@ use testkit::few_or_all;
 
 /// Set in the child process, which prints its hashes instead of spawning another child.
 const CHILD: &str = "PAXOS_TRACE_CHILD";
-const SEEDS: u64 = few_or_all(2, 12);
 
 fn hashes() -> BTreeMap<u64, String> {
     let hash = |seed| format!("{:032x}", run_seed(seed, &Limits::default()).hash.unwrap());
-    (0..SEEDS).map(|seed| (seed, hash(seed))).collect()
+    (0..few_or_all(2, 12)).map(|seed| (seed, hash(seed))).collect()
 }
 
 #[test]

@@ -6,8 +6,6 @@ use paxos_storage::sim::SimWal;
 use testkit::few_or_all;
 
 const SEEDS: u64 = 300;
-/// Number of seeds for the old-copy scenario.
-const COPIES: u64 = few_or_all(2, 100);
 
 fn run(seed: u64) -> Outcome {
     run_seed_on(seed, &Limits::default(), |format| Box::new(SimWal::new(format)))
@@ -44,13 +42,14 @@ fn replica_restored_from_an_old_copy_elects_no_leader() {
     let limits =
         Limits { replicas_min: 3, replicas_max: 5, leases: 0, commands: 1000, ..Limits::default() };
     let mut totals = Totals::default();
-    for seed in 0..COPIES {
+    let seeds = few_or_all(2, 100);
+    for seed in 0..seeds {
         let plan = Plan::for_scenario(seed, &limits, Scenario::OldCopyElects);
         let outcome = run_plan_on(&plan, &limits, |format| Box::new(SimWal::new(format)));
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome.totals);
     }
-    assert!(totals.refusals > COPIES / 8, "{totals}");
+    assert!(totals.refusals > seeds / 8, "{totals}");
 }
 
 #[test]

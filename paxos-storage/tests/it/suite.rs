@@ -12,28 +12,30 @@ use testkit::few_or_all;
 
 use crate::support::{DIR, small};
 
-/// The rules that this build checks.
-pub(crate) const RULES: &[Rule] = few_or_all(
-    &[
-        Rule::Lives,
-        Rule::Proofs,
-        Rule::Loads,
-        Rule::Trims,
-        Rule::Failure,
-        Rule::Refusal,
-        Rule::Space,
-    ],
-    &Rule::ALL,
-);
+/// The rules that this run checks.
+pub(crate) fn rules() -> &'static [Rule] {
+    few_or_all(
+        &[
+            Rule::Lives,
+            Rule::Proofs,
+            Rule::Loads,
+            Rule::Trims,
+            Rule::Failure,
+            Rule::Refusal,
+            Rule::Space,
+        ],
+        &Rule::ALL,
+    )
+}
 
-/// Checks [`RULES`] on testbeds from `make`, and panics if one is broken.
+/// Checks [`rules`] on testbeds from `make`, and panics if one is broken.
 pub(crate) fn check_rules<T: Testbed + 'static>(make: fn() -> T) -> Passed {
-    if RULES == Rule::ALL {
+    if rules() == Rule::ALL {
         return run(make).unwrap();
     }
 
     let mut total = Passed::default();
-    for rule in RULES {
+    for rule in rules() {
         let passed = run_one(*rule, make).unwrap();
         total.kept.extend(passed.kept);
         total.unchecked.extend(passed.unchecked);
@@ -92,12 +94,11 @@ impl Testbed for Device {
 fn wal_passes_the_conformance_suite() {
     let passed = check_rules(Device::default);
     assert!(passed.unchecked_clauses.iter().all(|clause| clause.contains("a review")), "{passed}");
-    assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
+    assert_eq!((passed.kept, passed.unchecked), (rules().to_vec(), Vec::new()));
 }
 
-/// CI builds with `short_suite`, where the test above checks only some rules.
+/// Without `ALL_CASES`, the test above checks only some rules.
 #[test]
-#[cfg(short_suite)]
 #[ignore = "slow"]
 fn wal_keeps_every_rule_of_the_conformance_suite() {
     assert_eq!(run(Device::default).unwrap().kept, Rule::ALL);
@@ -140,7 +141,7 @@ impl Testbed for Shared {
 #[ignore = "slow"]
 fn shared_log_group_passes_the_conformance_suite() {
     let passed = check_rules(Shared::default);
-    assert_eq!((passed.kept, passed.unchecked), (RULES.to_vec(), Vec::new()));
+    assert_eq!((passed.kept, passed.unchecked), (rules().to_vec(), Vec::new()));
 }
 
 /// The in-memory storage, which can fail but cannot run out of space.

@@ -50,10 +50,13 @@ struct Effort {
 }
 
 const WHOLE: Effort = Effort { points: 1, tears: 1, starts: 1, bits: 1, blocks: 1 };
-const SAMPLE: Effort = few_or_all(
-    Effort { points: 199, tears: 499, starts: 99, bits: 200_003, blocks: 997 },
-    Effort { points: 23, tears: 37, starts: 9, bits: 701, blocks: 97 },
-);
+
+fn sample() -> Effort {
+    few_or_all(
+        Effort { points: 199, tears: 499, starts: 99, bits: 200_003, blocks: 997 },
+        Effort { points: 23, tears: 37, starts: 9, bits: 701, blocks: 97 },
+    )
+}
 
 /// Outcome counts of a sweep.
 #[derive(Debug, Default)]
@@ -483,14 +486,14 @@ impl Sweep {
 #[test]
 fn a_sample_of_all_crashes_loses_nothing_acknowledged() {
     let mut sweep = Sweep::new();
-    sweep.crashes(SAMPLE);
+    sweep.crashes(sample());
     assert!(sweep.tally.cases > few_or_all(50, 500), "{:?}", sweep.tally);
 }
 
 #[test]
 fn sampled_damage_is_harmless_or_reported() {
     let mut sweep = Sweep::new();
-    sweep.damages(SAMPLE);
+    sweep.damages(sample());
     let Tally { cases, whole, doubtful, named, unvouched } = sweep.tally;
     assert!(
         cases > few_or_all(20, 500)

@@ -1,6 +1,6 @@
 //! End-to-end tests with etcd's `etcdctl`, found through `ETCDCTL` or the path.
 //!
-//! They are ignored by default, and `tools/external-tests` runs them.
+//! They are ignored by default, and `./gate full external` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports the totals of a long run")]

@@ -9,7 +9,8 @@ use crate::poll::{PATIENCE, wait_for_within};
 use crate::process::Process;
 
 /// The only variables that a child inherits. `MUTANT` selects a mutant of `verify/mutants`.
-const INHERITED: [&str; 8] = [
+const INHERITED: [&str; 9] = [
+    "ALL_CASES",
     "PATH",
     "TMPDIR",
     "TMP",
@@ -60,13 +61,11 @@ pub fn built(names: &[&str]) -> PathBuf {
 
 /// Returns a `cargo build` of this workspace into the directory `profile`, such as `target/debug`.
 pub fn cargo_build(profile: &Path) -> Command {
-    assert!(!profile.ends_with("short"), "a test of the short suite must not call cargo");
-
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     let manifest = root.expect("this package is in tools/").join("Cargo.toml");
 
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--quiet", "--manifest-path"]).arg(manifest);
+    cargo.args(["build", "--quiet", "--workspace", "--manifest-path"]).arg(manifest);
     cargo.arg("--target-dir").arg(profile.parent().expect("a profile is in a target directory"));
     cargo.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
 

@@ -1,6 +1,6 @@
-//! The size of a sweep in the short suite, which `./gate test` builds with `--cfg short_suite`.
+//! The size of a sweep.
 
-/// Returns `few` in the short suite, and `all` in every other build.
-pub const fn few_or_all<T: Copy>(few: T, all: T) -> T {
-    if cfg!(short_suite) { few } else { all }
+/// Returns `all` if the variable `ALL_CASES` is set, and else `few`.
+pub fn few_or_all<T>(few: T, all: T) -> T {
+    if std::env::var_os("ALL_CASES").is_some() { all } else { few }
 }

@@ -12,7 +12,7 @@ use paxos_core::port::{DiskSpace, Format, Storage, StorageError};
 use paxos_core::sim::suite::storage::Testbed;
 use paxos_storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
 
-use crate::suite::{RULES, check_rules};
+use crate::suite::{check_rules, rules};
 use crate::support::images::{fill, image, make, meta};
 use crate::support::{GROUP, format};
 
@@ -132,7 +132,7 @@ impl Testbed for Map {
 #[test]
 fn ordered_storage_passes_the_conformance_suite() {
     let passed = check_rules(Map::default);
-    assert_eq!(passed.kept, RULES, "{passed}");
+    assert_eq!(passed.kept, rules(), "{passed}");
 }
 
 #[test]

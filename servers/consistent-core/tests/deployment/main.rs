@@ -1,5 +1,5 @@
 //! End-to-end tests of `consistent-core run`, `restore` and `import`, with real processes and
-//! mutual TLS. Most need `etcdctl`, so `tools/external-tests` runs them.
+//! mutual TLS. Most need `etcdctl`, so `./gate full external` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

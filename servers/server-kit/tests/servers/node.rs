@@ -17,7 +17,7 @@ use crate::table::{SERVERS, Server};
 /// Each server's hard limit on open files. Its soft limit is lower.
 pub(crate) const FILES_MAX: usize = 256;
 
-/// The directory of the programs. With `--workspace` and an example, cargo selects the features of
+/// The directory of the programs. With an example, cargo selects the features of
 /// `cargo test --workspace`, so it builds no library again.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
     let profile = env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
@@ -27,7 +27,7 @@ static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
         cargo.args(example.map_or(["--bin", server.program], |name| ["--example", name]));
     }
 
-    assert!(cargo.arg("--workspace").status().unwrap().success());
+    assert!(cargo.status().unwrap().success());
     profile
 });
 

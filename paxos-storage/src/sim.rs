@@ -161,7 +161,7 @@ impl SimFs {
     }
 
     /// Returns whether [`SimFs::lie`] is in effect.
-    pub fn is_lying(&self) -> bool {
+    pub(crate) fn is_lying(&self) -> bool {
         self.disk().lying
     }
 

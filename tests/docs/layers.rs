@@ -45,7 +45,7 @@ fn node_modules_import_only_from_lower_layers() {
         let own = own.unwrap_or_else(|| panic!("ARCHITECTURE.md lacks the module of {path}"));
         for (number, line) in source.code() {
             for imported in line.split("crate::").skip(1) {
-                // A released path, such as `crate::node`, would hide the layer.
+                // A path that names no layer would escape the check.
                 let is_module = imported.trim_start_matches('{').starts_with(char::is_lowercase);
                 let rank = rank_of(&modules, imported);
                 count += usize::from(rank.is_some());

@@ -39,7 +39,7 @@ pub use cluster::host::{
 pub use cluster::options::{Machine, Options, Workload};
 pub use env::disk::{CrashStorage, DiskFault, FaultImpact, SimDisk};
 pub use env::kind::Kind;
-pub use env::network::{Fate, Flap, LinkQuality, Network, Rule, Shape};
+pub use env::network::{Flap, LinkQuality, Network, Rule, Shape};
 pub use env::rng::Rng;
 pub use fault::atlas::Atlas;
 pub use fault::disk_failure::Failure;

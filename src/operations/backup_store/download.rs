@@ -37,7 +37,7 @@ impl Download {
     }
 
     /// Adds the size of each further chunk to `counter`, for a report of progress.
-    pub fn count_in(&mut self, counter: Arc<AtomicU64>) {
+    pub(crate) fn count_in(&mut self, counter: Arc<AtomicU64>) {
         self.counter = counter;
     }
 

@@ -47,7 +47,7 @@ pub(crate) use self::manifest::Levels;
 pub use self::manifest::{FileEntry, Manifest, Position};
 pub use self::options::{BackupOptions, SecretText};
 #[cfg(feature = "sim")]
-pub use self::sim_bucket::{BucketFault, BucketRequest, Deletion, FaultEffect, SimBucket};
+pub use self::sim_bucket::{BucketFault, BucketRequest, FaultEffect, SimBucket};
 pub use self::stored::StoredBackup;
 pub use self::time::parse_time;
 pub use self::upload::Upload;

@@ -85,7 +85,7 @@ pub struct SecretText {
 impl SecretText {
     /// Names a file whose contents replace the text before each request.
     #[must_use]
-    pub fn reloaded_from(self, file: impl Into<PathBuf>) -> Self {
+    pub(crate) fn reloaded_from(self, file: impl Into<PathBuf>) -> Self {
         Self { file: Some(file.into()), ..self }
     }
 }

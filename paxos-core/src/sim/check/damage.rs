@@ -163,7 +163,7 @@ pub(super) fn needs_no_vote(recovered: &Recovered, slot: Slot) -> bool {
 
 impl Check {
     /// Returns whether a disk that was made to fake fsync recovered less than it had acknowledged.
-    pub fn forgets(&self, by: ReplicaId, recovered: &Recovered) -> bool {
+    pub(crate) fn forgets(&self, by: ReplicaId, recovered: &Recovered) -> bool {
         let replica = &self.replicas[usize::from(by.number()) - 1];
         let older = replica
             .incarnation
@@ -177,31 +177,31 @@ impl Check {
     }
 
     /// Records that a fault was injected into a replica's disk.
-    pub fn disk_fault_injected(&mut self, id: ReplicaId, harm: FaultImpact) {
+    pub(crate) fn disk_fault_injected(&mut self, id: ReplicaId, harm: FaultImpact) {
         let replica = self.replica(id);
         replica.harms.insert(harm);
         replica.held.has_rotted |= harm == FaultImpact::Loss;
     }
 
     /// Returns whether a fault was injected into a replica's disk.
-    pub fn has_disk_fault(&self, id: ReplicaId) -> bool {
+    pub(crate) fn has_disk_fault(&self, id: ReplicaId) -> bool {
         !self.replicas[usize::from(id.number()) - 1].harms.is_empty()
     }
 
     /// Returns whether a replica other than `but` has reported a lost slot and not repaired it yet.
-    pub fn does_any_lack(&self, but: ReplicaId) -> bool {
+    pub(crate) fn does_any_lack(&self, but: ReplicaId) -> bool {
         let own = index_of(but);
         let mut replicas = self.replicas.iter().enumerate();
         replicas.any(|(index, replica)| index != own && !replica.held.lost.is_empty())
     }
 
     /// Returns whether a bit of a replica's log was ever flipped.
-    pub fn has_rotted(&self, id: ReplicaId) -> bool {
+    pub(crate) fn has_rotted(&self, id: ReplicaId) -> bool {
         self.replicas[usize::from(id.number()) - 1].harms.contains(&FaultImpact::Loss)
     }
 
     /// Returns whether a bit of a replica's log was flipped since its last recovery.
-    pub fn has_rotted_unseen(&self, id: ReplicaId) -> bool {
+    pub(crate) fn has_rotted_unseen(&self, id: ReplicaId) -> bool {
         self.replicas[index_of(id)].held.has_rotted
     }
 
@@ -212,7 +212,7 @@ impl Check {
 
     /// Returns whether `by` has durably recorded the latest incarnation of `id`, and so refuses
     /// older ones.
-    pub fn remembers(&self, by: ReplicaId, id: ReplicaId) -> bool {
+    pub(crate) fn remembers(&self, by: ReplicaId, id: ReplicaId) -> bool {
         let of = |id: ReplicaId| &self.replicas[usize::from(id.number()) - 1];
         let incarnation = of(id).incarnation;
         incarnation.is_some() && of(by).held.peers.get(&id).copied() == incarnation
@@ -220,7 +220,7 @@ impl Check {
 
     /// Records that a replica's directory was replaced by an old copy. Later writes are no longer
     /// expected at recovery, and its peers should refuse it.
-    pub fn rolled_back(&mut self, id: ReplicaId) {
+    pub(crate) fn rolled_back(&mut self, id: ReplicaId) {
         let replica = self.replica(id);
         replica.pending.clear();
         replica.promised_once = replica.promised_once.max(replica.durable_promised.take());
@@ -235,7 +235,7 @@ impl Check {
 
     /// Checks that an injected fault explains a storage error. `starts` is true if the error
     /// occurred during recovery.
-    pub fn storage_failed(&mut self, id: ReplicaId, error: &StorageError, starts: bool) {
+    pub(crate) fn storage_failed(&mut self, id: ReplicaId, error: &StorageError, starts: bool) {
         let replica = self.replica(id);
         let explained = match error {
             StorageError::Io { .. } => replica.harms.contains(&FaultImpact::Passing),
@@ -274,13 +274,13 @@ impl Check {
     }
 
     /// Records that the operator keeps a replica down because its disk faked an fsync.
-    pub fn left_off(&mut self, id: ReplicaId) {
+    pub(crate) fn left_off(&mut self, id: ReplicaId) {
         self.replica(id).gone = true;
         self.require_stable("a disk faked an fsync");
     }
 
     /// Checks that values read from a log are the chosen ones.
-    pub fn loaded(&mut self, by: ReplicaId, from: Slot, values: &[Value]) {
+    pub(crate) fn loaded(&mut self, by: ReplicaId, from: Slot, values: &[Value]) {
         let mut slot = from;
         for value in values {
             let chosen = self.chosen(slot) == Some(value);
@@ -292,7 +292,7 @@ impl Check {
     }
 
     /// Checks that a freshly recovered log returned every committed value from `from` to `through`.
-    pub fn audited(&mut self, by: ReplicaId, from: Slot, through: Slot, values: &[Value]) {
+    pub(crate) fn audited(&mut self, by: ReplicaId, from: Slot, through: Slot, values: &[Value]) {
         let expected = through.number() - from.number() + 1;
         let found = values.len() as u64;
         self.require(found == expected, Invariant::ChosenStable, || {

@@ -26,7 +26,7 @@ fn promise_of(write: &Write) -> Option<Ballot> {
 
 impl Check {
     /// Checks a write batch that a replica passes to its storage.
-    pub fn handed_out(&mut self, by: ReplicaId, batch: &WriteBatch) {
+    pub(crate) fn handed_out(&mut self, by: ReplicaId, batch: &WriteBatch) {
         for write in batch.writes() {
             self.check_write(by, write);
             let replica = self.replica(by);
@@ -102,7 +102,7 @@ impl Check {
     }
 
     /// Records that a replica's batches up to `through` are durable.
-    pub fn attested(&mut self, by: ReplicaId, through: WriteSequence) {
+    pub(crate) fn attested(&mut self, by: ReplicaId, through: WriteSequence) {
         while self.replica(by).pending.front().is_some_and(|(sequence, _)| *sequence <= through)
             && let Some((_, write)) = self.replica(by).pending.pop_front()
         {

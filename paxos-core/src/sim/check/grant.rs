@@ -61,7 +61,7 @@ impl Grants {
 
 impl Check {
     /// Starts the lease wait of a freshly recovered replica at local time `at` (rule R9).
-    pub fn start_lease_wait(&mut self, by: ReplicaId, at: Time) {
+    pub(crate) fn start_lease_wait(&mut self, by: ReplicaId, at: Time) {
         let (recorded, applied) = self.replica(by).began;
         let prefix = recorded.max(applied);
         let lasts = self.grant_lasts(by, prefix);
@@ -74,7 +74,7 @@ impl Check {
     }
 
     /// Checks a message sent at local time `at` against its sender's lease grants.
-    pub fn keeps_grant(&mut self, by: ReplicaId, message: &Message, at: Time) {
+    pub(crate) fn keeps_grant(&mut self, by: ReplicaId, message: &Message, at: Time) {
         if let Body::Promise(promise) = &message.body {
             self.require_free(by, promise.ballot, at, "promises");
         } else if let Body::Prepare(prepare) = &message.body {

@@ -49,13 +49,13 @@ fn next_state(state: u64, slot: Slot, value: &Value) -> u64 {
 
 impl Check {
     /// Records that a client submitted a command, which may now be proposed.
-    pub fn submitted(&mut self, command: &Command) {
+    pub(crate) fn submitted(&mut self, command: &Command) {
         self.commands.of(command.client, command.request).payloads = vec![command.payload.clone()];
     }
 
     /// Checks that a command proposed by a host was submitted by a client and is proposed in no
     /// other slot.
-    pub fn witnessed(
+    pub(crate) fn witnessed(
         &mut self,
         slot: Slot,
         command: &Command,
@@ -92,7 +92,7 @@ impl Check {
 
     /// Checks the in-flight limits after a replica accepted new commands. The byte limit applies to
     /// new commands only, because a new leader proposes all adopted values whatever their size.
-    pub fn admitted(&mut self, by: ReplicaId, status: &Status) {
+    pub(crate) fn admitted(&mut self, by: ReplicaId, status: &Status) {
         let bytes = status.bytes_in_flight;
         let bytes_max = self.replica(by).window_bytes_max;
         self.require(bytes <= bytes_max, Invariant::WindowBound, || {
@@ -125,7 +125,7 @@ impl Check {
     }
 
     /// Returns the state hash that all replicas had after `slot`.
-    pub fn state_at(&self, slot: Slot) -> u64 {
+    pub(crate) fn state_at(&self, slot: Slot) -> u64 {
         self.slots.get(slot).and_then(|history| history.state).unwrap_or_default()
     }
 

@@ -230,29 +230,24 @@ impl Check {
     }
 
     /// Returns the highest slot with a chosen value.
-    pub fn chosen_last(&self) -> Slot {
+    pub(crate) fn chosen_last(&self) -> Slot {
         let mut slots = self.slots.iter().rev();
         slots.find(|(_, history)| history.chosen.is_some()).map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 
     /// Returns the slots chosen since the last call, each with the ballot that first chose it.
-    pub fn take_chosen(&mut self) -> Vec<(Slot, Ballot)> {
+    pub(crate) fn take_chosen(&mut self) -> Vec<(Slot, Ballot)> {
         core::mem::take(&mut self.fresh)
     }
 
     /// Returns a replica's highest durable promise.
-    pub fn durable_promised(&self, id: ReplicaId) -> Option<Ballot> {
+    pub(crate) fn durable_promised(&self, id: ReplicaId) -> Option<Ballot> {
         self.replicas[usize::from(id.number()) - 1].durable_promised
     }
 
     /// Returns the highest slot in which a replica has a durable vote.
     pub(crate) fn durable_vote(&self, id: ReplicaId) -> Slot {
         self.replicas[usize::from(id.number()) - 1].durable_vote
-    }
-
-    /// Returns the number of distinct ballots used.
-    pub fn ballots_used(&self) -> usize {
-        self.ballots.len()
     }
 
     fn replica(&mut self, id: ReplicaId) -> &mut ReplicaHistory {

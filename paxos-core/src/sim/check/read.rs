@@ -12,7 +12,7 @@ use crate::output::ReadTicket;
 
 /// The two kinds of read. Each numbers its tickets separately.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum ReadKind {
+pub(crate) enum ReadKind {
     /// A read through the leader.
     Led,
     /// A read through a prepare quorum.
@@ -49,7 +49,7 @@ impl ReadKind {
 
 impl Check {
     /// Records that a replica accepted a read.
-    pub fn read_asked(&mut self, by: ReplicaId, kind: ReadKind, ticket: ReadTicket) {
+    pub(crate) fn read_asked(&mut self, by: ReplicaId, kind: ReadKind, ticket: ReadTicket) {
         let known = self.known;
         let round = self.replica(by).rounds.next(kind);
         kind.of(self.replica(by)).push_back(Read { ticket, known, round });
@@ -67,13 +67,24 @@ impl Check {
     }
 
     /// Returns the number of pending reads up to `through`.
-    pub fn reads_waiting(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) -> usize {
+    pub(crate) fn reads_waiting(
+        &mut self,
+        by: ReplicaId,
+        kind: ReadKind,
+        through: ReadTicket,
+    ) -> usize {
         let reads = kind.of(self.replica(by));
         reads.iter().take_while(|read| read.ticket <= through).count()
     }
 
     /// Checks `point` as the read index of all pending reads up to `through`.
-    pub fn reads_ready(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket, point: Slot) {
+    pub(crate) fn reads_ready(
+        &mut self,
+        by: ReplicaId,
+        kind: ReadKind,
+        through: ReadTicket,
+        point: Slot,
+    ) {
         self.require_prefix(by, point, "reads at");
         let waiting = self.settle_reads(by, kind, through);
         self.require(!waiting.is_empty(), Invariant::ReadsFresh, || {
@@ -94,12 +105,12 @@ impl Check {
     }
 
     /// Records that a replica abandoned all reads up to `through`.
-    pub fn reads_lost(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) {
+    pub(crate) fn reads_lost(&mut self, by: ReplicaId, kind: ReadKind, through: ReadTicket) {
         self.settle_reads(by, kind, through);
     }
 
     /// Checks that no value was chosen above ballot `at` while its leader held a lease.
-    pub fn lease_held(&mut self, by: ReplicaId, at: Ballot, slot: Slot, chosen: Ballot) {
+    pub(crate) fn lease_held(&mut self, by: ReplicaId, at: Ballot, slot: Slot, chosen: Ballot) {
         self.require(at >= chosen, Invariant::LeasesDisjoint, || {
             format!("{by} holds the lease of {at} while {slot} is chosen at {chosen}")
         });

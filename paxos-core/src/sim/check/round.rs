@@ -91,7 +91,7 @@ impl Check {
     }
 
     /// Records a Confirm that a leader with prefix `committed` sent at local time `at`.
-    pub fn sent_confirm(&mut self, by: ReplicaId, round: u64, committed: Slot, at: Time) {
+    pub(crate) fn sent_confirm(&mut self, by: ReplicaId, round: u64, committed: Slot, at: Time) {
         if round <= self.replica(by).rounds.confirms.asked {
             return;
         }
@@ -126,7 +126,7 @@ impl Check {
     }
 
     /// Checks that a prepare quorum for the slot after read index `point` has promised (rule R1).
-    pub fn point_is_promised(&mut self, by: ReplicaId, point: Slot) {
+    pub(crate) fn point_is_promised(&mut self, by: ReplicaId, point: Slot) {
         let promised = self.replica(by).rounds.promised;
         let membership = self.governing(point.next());
         let voters = membership.voters_where(|id| id == by || promised.contains(index_of(id)));
@@ -139,7 +139,7 @@ impl Check {
 
     /// Checks that a quorum answered a recent enough round for the reads up to `through`, which are
     /// served without a lease (rules R2, R10 and R12).
-    pub fn point_is_answered(
+    pub(crate) fn point_is_answered(
         &mut self,
         by: ReplicaId,
         kind: ReadKind,
@@ -161,7 +161,7 @@ impl Check {
 
     /// Checks that a quorum granted the lease that a leader relies on until local time `until`
     /// (rules R7 and R13).
-    pub fn lease_is_granted(&mut self, by: ReplicaId, committed: Slot, until: Time) {
+    pub(crate) fn lease_is_granted(&mut self, by: ReplicaId, committed: Slot, until: Time) {
         let membership = self.governing(committed.next());
         let rounds = &self.replicas[index_of(by)].rounds;
         let epoch = membership.epoch();

@@ -13,18 +13,18 @@ pub(super) fn newest_of(recovered: &Recovered) -> Slot {
 
 impl Check {
     /// Returns the hash of a replica's state machine after its last applied slot.
-    pub fn state_of(&self, id: ReplicaId) -> u64 {
+    pub(crate) fn state_of(&self, id: ReplicaId) -> u64 {
         self.replicas[usize::from(id.number()) - 1].state
     }
 
     /// Returns the highest batch clock up to `slot` within the chosen prefix.
-    pub fn clock_through(&self, slot: Slot) -> LogClock {
+    pub(crate) fn clock_through(&self, slot: Slot) -> LogClock {
         let history = self.slots.get(slot.min(self.chosen_prefix));
         history.map(|history| history.clock).unwrap_or_default()
     }
 
     /// Checks a snapshot that a replica starts to create from its applied state.
-    pub fn snapshot_made(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
+    pub(crate) fn snapshot_made(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
         let applied = self.replica(by).applied;
         self.require(meta.slot <= applied, Invariant::SnapshotFirst, || {
             format!("{by} creates a snapshot of {} but applied only {applied}", meta.slot)
@@ -50,7 +50,7 @@ impl Check {
     }
 
     /// Checks a snapshot that became durable.
-    pub fn snapshot_kept(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
+    pub(crate) fn snapshot_kept(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
         self.require_prefix(by, meta.slot, "keeps a snapshot of");
         self.require_same_image(by, meta);
 
@@ -64,7 +64,7 @@ impl Check {
     }
 
     /// Returns whether a replica recovered an older snapshot than its newest durable one.
-    pub fn lacks_a_snapshot(&self, id: ReplicaId, recovered: &Recovered) -> bool {
+    pub(crate) fn lacks_a_snapshot(&self, id: ReplicaId, recovered: &Recovered) -> bool {
         let found = newest_of(recovered);
         Slot::ZERO < found && found < self.replicas[usize::from(id.number()) - 1].snapshot
     }
@@ -102,7 +102,7 @@ impl Check {
     }
 
     /// Checks an installed snapshot. `state` is its state hash, if the simulator can see it.
-    pub fn installed(&mut self, by: ReplicaId, slot: Slot, state: Option<u64>) {
+    pub(crate) fn installed(&mut self, by: ReplicaId, slot: Slot, state: Option<u64>) {
         self.require_prefix(by, slot, "installs a snapshot of");
         let common = self.state_at(slot);
         let replica = self.replica(by);

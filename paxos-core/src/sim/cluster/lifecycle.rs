@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     /// Schedules a restart of a stopped replica after `down`.
-    pub fn restart_after(&mut self, id: ReplicaId, down: Duration) {
+    pub(crate) fn restart_after(&mut self, id: ReplicaId, down: Duration) {
         let generation = self.node(id).generation;
         self.queue(self.now.after(down), Due::Restart(id, generation));
     }

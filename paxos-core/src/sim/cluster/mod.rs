@@ -155,7 +155,7 @@ impl Cluster {
     /// Some options are overridden: state machines are volatile and restart from their newest
     /// snapshot, the hosts decide what to trim, messages are always encoded, and old copies never
     /// run in isolation.
-    pub fn with_fleet(
+    pub(crate) fn with_fleet(
         options: Options,
         make: impl FnMut(Format) -> Box<dyn CrashStorage>,
         fleet: Box<dyn Fleet>,
@@ -370,7 +370,7 @@ impl Cluster {
     }
 
     /// Adds a note to the trace.
-    pub fn remark(&mut self, text: String) {
+    pub(crate) fn remark(&mut self, text: String) {
         self.trace.push(self.now, None, &Event::Note { text });
     }
 

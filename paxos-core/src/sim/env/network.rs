@@ -157,7 +157,7 @@ struct Overrides {
 
 /// The network's decision about one message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// It is dropped by a partition or a rule.
     Cut,
     /// It is lost.
@@ -168,7 +168,7 @@ pub enum Fate {
     Twice(Duration, Duration),
 }
 
-/// The simulated network, which decides the [`Fate`] of each message.
+/// The simulated network, which decides the fate of each message.
 #[derive(Debug)]
 pub struct Network {
     replicas: usize,
@@ -214,29 +214,29 @@ impl Network {
     }
 
     /// Duplicates `share` messages per thousand, with the copy arriving up to `within` later.
-    pub fn set_echo(&mut self, share: u32, within: Duration) {
+    pub(crate) fn set_echo(&mut self, share: u32, within: Duration) {
         self.echo = Some((share, within));
     }
 
     /// Forces one loss after `lose_after` messages of this kind, and one duplicate after
     /// `repeat_after`.
-    pub fn force(&mut self, kind: Kind, lose_after: u32, repeat_after: u32) {
+    pub(crate) fn force(&mut self, kind: Kind, lose_after: u32, repeat_after: u32) {
         self.lose_after[kind.index()] = Some(lose_after);
         self.repeat_after[kind.index()] = Some(repeat_after);
     }
 
     /// Drops matching messages until [`Network::clear_rules`].
-    pub fn add_rule(&mut self, rule: Rule) {
+    pub(crate) fn add_rule(&mut self, rule: Rule) {
         self.rules.push(rule);
     }
 
     /// Adds `delay` to matching messages until [`Network::clear_rules`].
-    pub fn add_delay(&mut self, rule: Rule, delay: Duration) {
+    pub(crate) fn add_delay(&mut self, rule: Rule, delay: Duration) {
         self.delays.push((rule, delay));
     }
 
     /// Removes all drop and delay rules.
-    pub fn clear_rules(&mut self) {
+    pub(crate) fn clear_rules(&mut self) {
         self.rules.clear();
         self.delays.clear();
     }
@@ -250,19 +250,19 @@ impl Network {
     }
 
     /// Cuts one direction of a link until the given time.
-    pub fn cut_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
+    pub(crate) fn cut_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
         let link = self.link(from, to);
         link.cut_until = link.cut_until.max(until);
     }
 
     /// Delays messages in one direction of a link until the given time.
-    pub fn clog_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
+    pub(crate) fn clog_until(&mut self, from: ReplicaId, to: ReplicaId, until: Time) {
         let link = self.link(from, to);
         link.clogged_until = link.clogged_until.max(until);
     }
 
     /// Overrides the quality of one direction of a link. `None` restores the default.
-    pub fn set_link_quality(
+    pub(crate) fn set_link_quality(
         &mut self,
         from: ReplicaId,
         to: ReplicaId,
@@ -272,7 +272,7 @@ impl Network {
     }
 
     /// Makes one direction of a link go up and down periodically.
-    pub fn flap(&mut self, from: ReplicaId, to: ReplicaId, flap: Flap) {
+    pub(crate) fn flap(&mut self, from: ReplicaId, to: ReplicaId, flap: Flap) {
         self.overrides(from, to).flap = Some(flap);
     }
 
@@ -385,7 +385,8 @@ impl Network {
     }
 
     /// Decides the fate of a message sent at `now` that carries at most one value.
-    pub fn fate(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, now: Time) -> Fate {
+    #[cfg(test)]
+    fn fate(&mut self, from: ReplicaId, to: ReplicaId, kind: Kind, now: Time) -> Fate {
         self.fate_of(from, to, kind, || 1, now)
     }
 
@@ -438,7 +439,7 @@ impl Network {
     }
 
     /// Decides the fate of a frame between hosts that is not a protocol message.
-    pub fn host_fate(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> Fate {
+    pub(crate) fn host_fate(&mut self, from: ReplicaId, to: ReplicaId, now: Time) -> Fate {
         if self.is_blocked(from, to, now) {
             return Fate::Cut;
         }

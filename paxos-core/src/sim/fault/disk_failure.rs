@@ -59,13 +59,13 @@ impl Cluster {
 
     /// Returns whether a replica can never run again, because it halted or its disk is corrupt or
     /// lost data.
-    pub fn is_permanently_down(&self, id: ReplicaId) -> bool {
+    pub(crate) fn is_permanently_down(&self, id: ReplicaId) -> bool {
         let node = self.node(id);
         node.halted.is_some() || node.failed.as_ref().is_some_and(|failure| failure.is_final)
     }
 
     /// Injects a fault into a replica's disk, or ends one.
-    pub fn inject_disk_fault(&mut self, id: ReplicaId, fault: DiskFault) {
+    pub(crate) fn inject_disk_fault(&mut self, id: ReplicaId, fault: DiskFault) {
         if fault == DiskFault::RollBack {
             return self.roll_back(id);
         }

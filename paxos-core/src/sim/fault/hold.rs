@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Stops holding back new messages. Those already held stay held.
-    pub fn hold_no_more(&mut self) {
+    pub(crate) fn hold_no_more(&mut self) {
         self.holds.rules.clear();
     }
 
@@ -103,18 +103,18 @@ impl Cluster {
     }
 
     /// Stalls a replica's disk until [`Cluster::release_disk`].
-    pub fn hold_disk(&mut self, id: ReplicaId) {
+    pub(crate) fn hold_disk(&mut self, id: ReplicaId) {
         self.node_mut(id).disk_held = true;
     }
 
     /// Resumes a stalled disk.
-    pub fn release_disk(&mut self, id: ReplicaId) {
+    pub(crate) fn release_disk(&mut self, id: ReplicaId) {
         self.node_mut(id).disk_held = false;
         self.settle(id);
     }
 
     /// Crashes a replica and chooses which of its pending writes survive.
-    pub fn crash_leaving(&mut self, id: ReplicaId, survivors: Survivors) {
+    pub(crate) fn crash_leaving(&mut self, id: ReplicaId, survivors: Survivors) {
         self.node_mut(id).survivors = survivors;
         self.crash(id);
         let node = self.node_mut(id);

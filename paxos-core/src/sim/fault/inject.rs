@@ -472,7 +472,7 @@ impl Cluster {
     }
 
     /// Returns whether a replica's directory was wiped.
-    pub fn is_wiped(&self, id: ReplicaId) -> bool {
+    pub(crate) fn is_wiped(&self, id: ReplicaId) -> bool {
         self.fault_state.wiped.contains(index_of(id))
     }
 

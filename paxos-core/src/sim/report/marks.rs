@@ -167,7 +167,7 @@ marks! {
 impl Mark {
     /// Returns whether this mark is visible only with bare replicas. Hosts propose, read and
     /// transfer snapshots internally, and count their own marks.
-    pub const fn is_of_bare_replicas(self) -> bool {
+    pub(crate) const fn is_of_bare_replicas(self) -> bool {
         matches!(
             self,
             Self::NotLeaderHint

@@ -44,7 +44,7 @@ impl Script {
     }
 
     /// Panics if an invariant is violated.
-    pub fn assert_safe(&self) {
+    pub(crate) fn assert_safe(&self) {
         if let Some(violation) = self.cluster.violation() {
             panic!("{violation}\n{}", self.cluster.trace());
         }

@@ -11,13 +11,10 @@ use crate::operations::backup_store::backend::PartialUpload;
 use crate::operations::backup_store::id::MANIFEST;
 
 /// An object that a client has deleted.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct Deletion {
-    /// Its key.
-    pub key: String,
+pub(super) struct Deletion {
+    pub(super) key: String,
     /// Why it should have stayed, if it should have.
-    pub violation: Option<&'static str>,
+    pub(super) violation: Option<&'static str>,
 }
 
 pub(super) struct StoredObject {

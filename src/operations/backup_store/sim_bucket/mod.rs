@@ -15,8 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ClusterId;
 use paxos_core::sim::Rng;
 
-pub use self::contents::Deletion;
-use self::contents::{Contents, StoredObject, parent};
+use self::contents::{Contents, Deletion, StoredObject, parent};
 use self::faults::pick;
 pub use self::faults::{BucketFault, BucketRequest, FaultEffect};
 use super::BackupOptions;
@@ -89,7 +88,7 @@ impl SimBucket {
     }
 
     /// Adds a fault of any kind, and describes it.
-    pub fn inject_random(&self, rng: &mut Rng) -> String {
+    pub(crate) fn inject_random(&self, rng: &mut Rng) -> String {
         match rng.below(8) {
             0 => {
                 let capacity = self.state().contents.used_bytes() + rng.below(512);
@@ -121,7 +120,7 @@ impl SimBucket {
     }
 
     /// Refuses the clients whose access key lacks this secret.
-    pub fn require_key(&self, secret: Option<&str>) {
+    pub(crate) fn require_key(&self, secret: Option<&str>) {
         self.state().required_secret = secret.map(str::to_owned);
     }
 
@@ -163,11 +162,6 @@ impl SimBucket {
         self.state().contents.uploads.keys().map(|upload| upload.key.clone()).collect()
     }
 
-    /// Returns all deletions, in order.
-    pub fn deletions(&self) -> Vec<Deletion> {
-        self.state().contents.deletions.clone()
-    }
-
     /// Checks that no client has deleted a cluster's last complete backup, one that an operator
     /// took, or a foreign object.
     pub fn check_safety(&self) -> Result<(), String> {
@@ -182,7 +176,7 @@ impl SimBucket {
     /// Checks that a cluster has 1 to `keep` backups beside each other, and no other files or uploads
     /// there. It looks at the destination of the newest, and ignores backups that began after that.
     /// Those that an operator took do not count, nor does the last before each raise of a level.
-    pub fn check_tidy(&self, cluster: ClusterId, keep: usize) -> Result<(), String> {
+    pub(crate) fn check_tidy(&self, cluster: ClusterId, keep: usize) -> Result<(), String> {
         let contents = &self.state().contents;
         let own = contents.backups().filter(|folder| folder.contains(&cluster.to_string()));
         let newest = own.last().ok_or_else(|| format!("cluster {cluster} has no backup"))?;

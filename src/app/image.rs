@@ -144,4 +144,4 @@ fn check_dropped<T: Serialize + DeserializeOwned>(
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -11,7 +11,7 @@ use super::*;
 use crate::app::Context;
 
 #[derive(Deserialize, Serialize)]
-struct State<T>(T);
+pub(crate) struct State<T>(pub(crate) T);
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> App for State<T> {
     type Command = ();

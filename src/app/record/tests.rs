@@ -3,21 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use rust_decimal::Decimal;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::app::Context;
-
-#[derive(Deserialize, Serialize)]
-struct State<T>(T);
-
-impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> App for State<T> {
-    type Command = ();
-    type Reply = ();
-
-    fn apply(&mut self, _: &Context, (): ()) {}
-}
+use crate::app::image::tests::State;
 
 #[derive(Deserialize, Serialize)]
 struct Old<T> {

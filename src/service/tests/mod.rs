@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::support::groups::Counter;
 use self::support::nodes::{
     Site, Words, count, has_voters, ready, say, start, start_ready, waits_because,
 };

@@ -10,24 +10,9 @@ use paxos_core::ids::{Incarnation, LogClock};
 use paxos_core::port::DiskSpace;
 use paxos_core::trace::Event;
 
+use super::world::Sum;
 use super::*;
-use crate::{Batch, ClusterId, Config, Format, GroupId, Membership, Postcard, TraceSink};
-
-struct Nothing;
-
-#[async_trait::async_trait]
-impl StateMachine for Nothing {
-    type Command = ();
-    type Reply = ();
-    type Query = ();
-    type Answer = ();
-
-    async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
-        batch.commands
-    }
-
-    async fn query(&self, (): ()) {}
-}
+use crate::{ClusterId, Config, Format, GroupId, Membership, Postcard, TraceSink};
 
 /// Records the clock reading of each read index request.
 #[derive(Debug, Default)]
@@ -64,10 +49,10 @@ fn r7_clock_is_read_after_read_request_arrives() {
         codec: Arc::new(Postcard),
         options: NodeOptions { trace: Some(readings.clone()), ..NodeOptions::default() },
         sessions: Bounds::default(),
-        ledger: Arc::new(Ledger::new(Arc::new(Postcard), None, Nothing, 1)),
+        ledger: Arc::new(Ledger::new(Arc::new(Postcard), None, Sum::default(), 1)),
         full: Arc::default(),
     };
-    let (mut host, client, _) = SimHost::start(birth, Nothing, &common);
+    let (mut host, client, _) = SimHost::start(birth, Sum::default(), &common);
     let mut effects = Vec::new();
     host.turn(HostInput::Start, at(Time::ZERO), &mut effects);
     host.turn(HostInput::Timer, at(Time::ZERO), &mut effects);

@@ -8,12 +8,12 @@ use paxos::operations::backup_store::{
     BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, Position, SimBucket,
     StoredBackup,
 };
-use paxos::{App, Context, GroupId, HostService, Kinds, Opener, Settings};
-use serde::{Deserialize, Serialize};
+use paxos::{GroupId, HostService, Kinds, Opener, Settings};
 use testkit::eventually;
 
 use super::destinations::upload;
 use super::faults::{bucket, open};
+use crate::support::counters::Release;
 use crate::support::groups::Counter;
 use crate::support::hosts;
 use crate::support::operator::Operator;
@@ -95,23 +95,6 @@ async fn backup_that_an_operator_took_outlasts_the_scheduled_ones() {
     StoredBackup::find(url, &BackupOptions::default()).await.unwrap();
     bucket.check_safety().unwrap();
     host.shutdown().await.unwrap();
-}
-
-/// A state whose release supports the given level.
-#[derive(Deserialize, Serialize)]
-struct Release<const LEVEL: u32>(u64);
-
-impl<const LEVEL: u32> App for Release<LEVEL> {
-    type Command = u64;
-    type Reply = ();
-
-    fn apply(&mut self, _: &Context, amount: u64) {
-        self.0 += amount;
-    }
-
-    fn level(&self) -> u32 {
-        LEVEL
-    }
 }
 
 /// Runs a release until it has written at its level, and two later backups are complete.

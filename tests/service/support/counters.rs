@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use paxos::app::Query;
-use paxos::{AppNode, Changes, ClientError, GroupId, HostService, Kinds, TestCluster};
+use paxos::{
+    App, AppNode, Changes, ClientError, Context, GroupId, HostService, Kinds, TestCluster,
+};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
@@ -59,4 +61,21 @@ pub(crate) async fn sparse_hosts(cluster: &mut TestCluster) -> Vec<HostService> 
 
 pub(crate) async fn next(changes: &mut Changes<u64>) -> Result<u64, ClientError> {
     timeout(PATIENCE, changes.next()).await.expect("a change")
+}
+
+/// A sum in a release that supports the given level.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Release<const LEVEL: u32>(pub(crate) u64);
+
+impl<const LEVEL: u32> App for Release<LEVEL> {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, amount: u64) {
+        self.0 += amount;
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
 }

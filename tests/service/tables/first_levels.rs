@@ -1,16 +1,15 @@
 //! The level of a group whose founder was down when it began. Rule U9.
 
 use futures::future::join_all;
-use paxos::app::App;
 use paxos::service::HostService;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction};
 use paxos::{Context, GroupId, Kinds, Node, Opener, StateMachine, TestCluster};
-use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::wipe;
 use super::hotel::AUDIT_TIME;
+use crate::support::counters::Release;
 use crate::support::simulation::simulate;
 
 const ON_TABLES: GroupId = GroupId::new(1);
@@ -19,24 +18,7 @@ const IN_MEMORY: GroupId = GroupId::new(2);
 const LATER: [GroupId; 2] = [GroupId::new(3), GroupId::new(4)];
 const MARKS: Table<u8, ()> = Table::new("marks");
 
-/// Is both an `App` and a `TableApp`.
-#[derive(Default, Deserialize, Serialize)]
-struct Marks<const LEVEL: u32> {
-    last: u8,
-}
-
-impl<const LEVEL: u32> App for Marks<LEVEL> {
-    type Command = u8;
-    type Reply = ();
-
-    fn apply(&mut self, _: &Context, mark: u8) {
-        self.last = mark;
-    }
-
-    fn level(&self) -> u32 {
-        LEVEL
-    }
-}
+struct Marks<const LEVEL: u32>;
 
 impl<const LEVEL: u32> TableApp for Marks<LEVEL> {
     type Command = u8;
@@ -59,8 +41,7 @@ enum Log {
 }
 
 async fn open<const LEVEL: u32>(cluster: &TestCluster, index: usize) -> HostService {
-    let kinds =
-        Kinds::new().tables::<Marks<LEVEL>>("tables").app("app", |_| Marks::<LEVEL>::default());
+    let kinds = Kinds::new().tables::<Marks<LEVEL>>("tables").app("app", |_| Release::<LEVEL>(0));
     Opener::new(cluster.settings(index)).kinds(kinds).host().await.unwrap()
 }
 
@@ -92,7 +73,7 @@ async fn create(host: &HostService, groups: [GroupId; 2]) {
 async fn write<const LEVEL: u32>(host: &HostService, [on_tables, in_memory]: [GroupId; 2]) {
     let write = async || {
         host.group::<Tables<Marks<LEVEL>>>(on_tables).await.ok()?.execute(1).await.ok()?.ok()?;
-        host.app::<Marks<LEVEL>>(in_memory).await.ok()?.execute(1).await.ok()
+        host.app::<Release<LEVEL>>(in_memory).await.ok()?.execute(1).await.ok()
     };
     eventually("the writes", write).await;
 }
@@ -106,7 +87,7 @@ async fn trim(node: &Node<impl StateMachine>) {
 async fn levels(host: &HostService, [on_tables, in_memory]: [GroupId; 2]) -> [u32; 2] {
     sleep(AUDIT_TIME * 3).await;
     let tables = host.node::<Tables<Marks<1>>>(on_tables).await.unwrap();
-    let app = host.app::<Marks<1>>(in_memory).await.unwrap();
+    let app = host.app::<Release<1>>(in_memory).await.unwrap();
     [tables.status().level.machine, app.node().unwrap().status().level.machine]
 }
 
@@ -122,7 +103,7 @@ async fn upgrade_without_a_founder(log: Log) -> (TestCluster, Vec<HostService>) 
     sleep(AUDIT_TIME).await;
     for host in hosts[..2].iter().filter(|_| log == Log::Trimmed) {
         trim(&host.node::<Tables<Marks<0>>>(ON_TABLES).await.unwrap()).await;
-        trim(&host.app::<Marks<0>>(IN_MEMORY).await.unwrap().node().unwrap()).await;
+        trim(&host.app::<Release<0>>(IN_MEMORY).await.unwrap().node().unwrap()).await;
     }
     upgrade_two(&cluster, &mut hosts).await;
     (cluster, hosts)
@@ -150,7 +131,7 @@ fn wiped_founder_joins_with_the_next_release_and_raises_nothing() {
 
         let has_replicas = async || {
             joined.node::<Tables<Marks<1>>>(ON_TABLES).await.ok()?;
-            joined.app::<Marks<1>>(IN_MEMORY).await.ok()
+            joined.app::<Release<1>>(IN_MEMORY).await.ok()
         };
         eventually("the replicas", has_replicas).await;
         assert_eq!(levels(&joined, [ON_TABLES, IN_MEMORY]).await, [0, 0]);

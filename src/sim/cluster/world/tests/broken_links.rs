@@ -4,10 +4,11 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::SECOND;
-use super::nodes::{Counter, add_machines, settings};
+use super::nodes::{add_machines, settings};
 use crate::AppNode;
 use crate::operations::admin::{Answer, ClusterReport, ClusterState, Request};
 use crate::service::RemoteAdmin;
+use crate::service::tests::Counter;
 use crate::sim::cluster::world::{Machine, Process, World};
 
 const PAIRS: [(usize, usize); 3] = [(0, 1), (0, 2), (1, 2)];

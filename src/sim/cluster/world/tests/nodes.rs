@@ -1,24 +1,11 @@
 //! Real nodes, hosts and clients in a world.
 
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::SECOND;
+use crate::service::tests::Counter;
 use crate::sim::cluster::world::{Machine, SimCarrier, Task, World, WorldOptions};
-use crate::{App, Context, GroupId, Kinds, Settings};
-
-#[derive(Default, Deserialize, Serialize)]
-pub(super) struct Counter(u64);
-
-impl App for Counter {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
-        self.0 += amount;
-        self.0
-    }
-}
+use crate::{GroupId, Kinds, Settings};
 
 /// Adds three machines that share the name `nodes`.
 pub(super) fn add_machines(world: &World) -> [Machine; 3] {

@@ -7,26 +7,26 @@ use std::ops::RangeInclusive;
 pub use resp_server::limits::*;
 
 /// Maximum size of a log batch: the largest group plus encoding overhead.
-pub const BATCH_BYTES_MAX: usize = 2 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Once a group's replies hold this many value bytes, its remaining commands form a new group.
 pub const REPLY_BYTES_SOFT: usize = 1 << 20;
 /// Maximum size of one reply. A larger `MGET` is rejected.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
 /// An `MGET` of this many keys is a query of its own, and may return [`LONG_REPLY_BYTES_MAX`].
-pub const LONG_MGET_KEYS: usize = 256;
+pub(crate) const LONG_MGET_KEYS: usize = 256;
 /// Maximum size of the keys that a connection watches. They are part of its transaction's command.
-pub const WATCH_BYTES_MAX: usize = 256 << 10;
+pub(crate) const WATCH_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of `SCAN` and `KEYS` commands in a transaction, which delays all other commands.
-pub const TRANSACTION_SCANS_MAX: usize = 4;
+pub(crate) const TRANSACTION_SCANS_MAX: usize = 4;
 /// Maximum number of keys that a `KEYS` in a transaction visits, for the same reason.
-pub const TRANSACTION_SCAN_KEYS_MAX: usize = 10_000;
+pub(crate) const TRANSACTION_SCAN_KEYS_MAX: usize = 10_000;
 /// Maximum number of replicas for `kv init`. More would be neither faster nor safer.
-pub const REPLICAS_MAX: u16 = 9;
+pub(crate) const REPLICAS_MAX: u16 = 9;
 /// Allowed lease durations: from twice the renewal interval up to the election timeout.
-pub const LEASE_MILLIS: RangeInclusive<u64> = 200..=500;
+pub(crate) const LEASE_MILLIS: RangeInclusive<u64> = 200..=500;
 /// Clock drift that leases tolerate, in parts per million. It exceeds the slew rate of time
 /// daemons.
-pub const LEASE_DRIFT_PPM: u32 = 100_000;
+pub(crate) const LEASE_DRIFT_PPM: u32 = 100_000;
 
 // The encoding adds at most 16 bytes to each argument: less than its framing in a request.
 const _: () = assert!(
@@ -35,11 +35,11 @@ const _: () = assert!(
 );
 
 /// Allowed worker thread counts. More threads would only contend.
-pub const THREADS: RangeInclusive<u64> = 1..=64;
+pub(crate) const THREADS: RangeInclusive<u64> = 1..=64;
 
 /// Allowed values of `--snapshot-mib` and `--snapshot-rate`.
-pub const SNAPSHOT_MIB: RangeInclusive<u64> = 1..=65_536;
+pub(crate) const SNAPSHOT_MIB: RangeInclusive<u64> = 1..=65_536;
 /// Default MiB of log between snapshots.
-pub const SNAPSHOT_MIB_DEFAULT: u64 = 64;
+pub(crate) const SNAPSHOT_MIB_DEFAULT: u64 = 64;
 /// Default snapshot rate limit in MiB per second. It leaves disk and network bandwidth for the log.
-pub const SNAPSHOT_RATE_DEFAULT: u64 = 64;
+pub(crate) const SNAPSHOT_RATE_DEFAULT: u64 = 64;

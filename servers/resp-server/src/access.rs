@@ -7,10 +7,11 @@ use std::{env, fmt, fs};
 
 use bytes::Bytes;
 use clap::Args;
+use paxos::process::tls::Tls;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use server_kit::listen::Protections;
-use server_kit::tls::{PortOptions, Tls};
+use server_kit::tls::PortOptions;
 
 use crate::arguments::{NAME_MAX, uppercase};
 use crate::session::{self, WRONG_PASSWORD};

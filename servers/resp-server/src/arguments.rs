@@ -74,7 +74,7 @@ pub fn unknown(arguments: &[Bytes]) -> String {
 }
 
 /// Returns the error for a subcommand that `program` lacks.
-pub fn unknown_subcommand(program: &str, sub: &[u8], of: &str) -> String {
+pub(crate) fn unknown_subcommand(program: &str, sub: &[u8], of: &str) -> String {
     format!("ERR unknown subcommand '{}'. {program} does not support it for {of}.", shown(sub))
 }
 

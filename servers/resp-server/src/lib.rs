@@ -23,7 +23,5 @@ pub mod script;
 pub mod server;
 pub mod session;
 
-pub use server_kit::{digest, usage};
-
 /// The reply to a command that was not started, because the server is stopping.
 pub const STOPPING: &str = "BUSY the server is stopping";

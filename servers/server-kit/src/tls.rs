@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use paxos::process::tls::{Pem, TlsOptions};
-pub use paxos::process::tls::{Reader, Socket, Tls, Writer};
+use paxos::process::tls::{Pem, Tls, TlsOptions};
 
 use crate::listen::Protections;
 

@@ -217,7 +217,7 @@ impl Action {
     }
 
     /// Returns whether it can make the store larger.
-    pub fn adds_data(&self) -> bool {
+    pub(crate) fn adds_data(&self) -> bool {
         use Action::{Delete, Expect, Expire, GetDelete, GetExpire, Pop, Remove, Trim};
         if let Expect(action, _) = self {
             return action.adds_data();

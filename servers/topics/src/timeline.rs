@@ -31,7 +31,7 @@ impl Timeline {
     }
 
     /// Returns whether this stored timeline has ended. `current` may come from a stale catalog.
-    pub fn precedes(self, current: Self) -> bool {
+    pub(crate) fn precedes(self, current: Self) -> bool {
         self.cluster != current.cluster || self.group < current.group
     }
 }

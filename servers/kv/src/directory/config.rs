@@ -19,8 +19,8 @@ use paxos::core::quorum::QuorumRule;
 use paxos::low_level::node::Format;
 use paxos::quic::Carrier;
 use paxos::types::cluster::{ClusterId, Epoch, GroupId, ReplicaId, format_pin, parse_pin};
-use resp_server::usage::is_forbidden;
 use serde::Deserialize;
+use server_kit::usage::is_forbidden;
 use toml::Spanned;
 
 use crate::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};

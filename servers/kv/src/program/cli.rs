@@ -35,7 +35,7 @@ The first word of an error reply tells the client what happened to its command:
 
 docs/kv.md lists the Redis commands and the limits.";
 
-pub const BASE_PORT_DEFAULT: u16 = 7000;
+pub(crate) const BASE_PORT_DEFAULT: u16 = 7000;
 
 /// Peer ports start 100 above the client ports, and the last replica's must fit in 16 bits.
 const BASE_PORT_MAX: u16 = u16::MAX - 100 - REPLICAS_MAX;

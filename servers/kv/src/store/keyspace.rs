@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
-use resp_server::digest;
 use serde::{Deserialize, Serialize};
+use server_kit::digest;
 
 use crate::store::claims::Claims;
 use crate::store::map::{Map, hash};

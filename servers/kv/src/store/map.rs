@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use resp_server::digest;
+use server_kit::digest;
 
 /// Groups in the root.
 const GROUPS: usize = 4096;
@@ -116,7 +116,7 @@ impl<V: Clone + Send + Sync> Map<V> {
     }
 
     /// Drops the map one group at a time, yielding the CPU after each.
-    pub fn drop_gradually(self) {
+    pub(crate) fn drop_gradually(self) {
         for group in Arc::unwrap_or_clone(self.root) {
             drop(group);
             std::thread::yield_now();

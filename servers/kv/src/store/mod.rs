@@ -12,9 +12,9 @@ pub(crate) mod op;
 use std::ops::Range;
 
 use bytes::Bytes;
-use resp_server::digest;
 use resp_server::expiry::{Expiry, Requirement};
 use resp_server::resp::parse_integer;
+use server_kit::digest;
 
 use crate::limits::{
     LONG_MGET_KEYS, LONG_REPLY_BYTES_MAX, REPLY_BYTES_MAX, REPLY_BYTES_SOFT, VALUE_BYTES_MAX,
@@ -142,7 +142,7 @@ impl Store {
     }
 
     /// Frees the contents in small steps.
-    pub fn drop_gradually(self) {
+    pub(crate) fn drop_gradually(self) {
         self.0.drop_gradually();
     }
 
@@ -152,7 +152,7 @@ impl Store {
     }
 
     /// Returns how many of them have a deadline.
-    pub fn expiring_keys(&self) -> u64 {
+    pub(crate) fn expiring_keys(&self) -> u64 {
         self.0.deadlines.len() as u64
     }
 

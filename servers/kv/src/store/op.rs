@@ -26,7 +26,7 @@ pub enum Command {
 
 impl Command {
     /// Returns whether it can make the store larger.
-    pub fn adds_data(&self) -> bool {
+    pub(crate) fn adds_data(&self) -> bool {
         use Write::{Del, Expire, Flush, GetDel, GetExpire};
         let (Self::Many(ops) | Self::Guarded { ops, .. }) = self else { return false };
         !ops.iter().all(|op| {

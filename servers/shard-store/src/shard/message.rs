@@ -41,7 +41,7 @@ pub struct Part {
 
 impl Part {
     /// Returns whether it can make the store larger.
-    pub fn adds_data(&self) -> bool {
+    pub(crate) fn adds_data(&self) -> bool {
         self.ops.iter().any(|op| op.action.adds_data())
     }
 

@@ -39,7 +39,7 @@ use crate::op::{Op, Outcome, RESULT_BYTES_MAX};
 use crate::value::{Draft, Patch};
 
 /// How long a replaced version stays readable. All replicas must agree on it.
-pub const RETENTION: Duration = Duration::from_secs(10);
+pub(crate) const RETENTION: Duration = Duration::from_secs(10);
 /// Above this size, the oldest versions are dropped early. All replicas must agree on it.
 const HISTORY_BYTES_MAX: usize = 8 << 20;
 
@@ -166,7 +166,7 @@ impl Shard {
     }
 
     /// Estimates the memory of the rows, with their older versions.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.table.memory_bytes()
     }
 
@@ -188,7 +188,7 @@ impl Shard {
     }
 
     /// Returns up to `limit` unlocked keys whose deadlines are before this millisecond.
-    pub fn overdue(&self, now_millis: u64, limit: usize) -> Vec<Key> {
+    pub(crate) fn overdue(&self, now_millis: u64, limit: usize) -> Vec<Key> {
         let is_free = |key: &&[u8]| self.owns(key) && !self.locks.contains_key(*key);
         self.table
             .overdue(now_millis)
@@ -408,7 +408,7 @@ impl Shard {
     }
 
     /// Returns whether [`Command::Prune`] would drop a version.
-    pub fn can_prune(&self, through: Timestamp) -> bool {
+    pub(crate) fn can_prune(&self, through: Timestamp) -> bool {
         !self.is_held() && self.table.next_expiry().is_some_and(|at| at <= through)
     }
 

@@ -72,7 +72,7 @@ impl Broker {
     }
 
     /// Like [`Broker::current_topics`], with the error for an admin client.
-    pub async fn confirmed_topics(&self) -> Result<Arc<Topics>, Refusal> {
+    pub(crate) async fn confirmed_topics(&self) -> Result<Arc<Topics>, Refusal> {
         let message = "this broker does not reach a quorum; try again";
         self.current_topics()
             .await
@@ -140,7 +140,7 @@ impl Broker {
     }
 
     /// Waits until each partition of a topic has a leader. Returns false at the deadline.
-    pub async fn wait_for_leaders(&self, topic: &str, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_leaders(&self, topic: &str, deadline: Instant) -> bool {
         let topics = self.topics();
         for group in topics.get(topic).map_or(&[][..], |topic| &topic.partitions) {
             while self.leader(*group).is_none() {
@@ -154,7 +154,7 @@ impl Broker {
     }
 
     /// Returns a producer id that no other producer has or had.
-    pub async fn add_producer(&self) -> Result<i64, Refusal> {
+    pub(crate) async fn add_producer(&self) -> Result<i64, Refusal> {
         self.execute(Action::AddProducer).await
     }
 

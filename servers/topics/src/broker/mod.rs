@@ -125,12 +125,12 @@ impl Broker {
     }
 
     /// Returns the counters of its client port.
-    pub fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &Traffic {
         &self.0.traffic
     }
 
     /// Returns the cluster's id, once this broker is a member.
-    pub fn cluster_id(&self) -> Option<String> {
+    pub(crate) fn cluster_id(&self) -> Option<String> {
         self.0.metadata.cluster().map(|cluster| cluster.to_string())
     }
 

@@ -18,7 +18,7 @@ pub const MEMBER_METADATA_BYTES_MAX: usize = 256 << 10;
 /// The longest text that a client may store with an offset.
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 /// The session timeouts that a member may choose.
-pub const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=1_800_000;
+pub(crate) const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=1_800_000;
 
 /// What the state still has room for.
 #[derive(Clone, Copy, Debug)]

@@ -309,7 +309,7 @@ impl ConsumerGroups {
     }
 
     /// Returns whether a group's clients expect a leader epoch with each offset.
-    pub fn uses_epochs(&self, group: &str) -> bool {
+    pub(crate) fn uses_epochs(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|group| group.uses_epochs)
     }
 

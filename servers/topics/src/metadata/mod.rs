@@ -23,7 +23,7 @@ use crate::kafka::ErrorCode;
 use crate::timeline::Timeline;
 
 /// The level from which partitions have leader epochs, and topics can be deleted by id.
-pub const EPOCHS_LEVEL: u32 = 1;
+pub(crate) const EPOCHS_LEVEL: u32 = 1;
 /// The low bits of a producer id, which come from the cluster's id.
 const CLUSTER_BITS: u32 = 20;
 /// The latest time that a producer id follows. It leaves half of the ids for counting.
@@ -52,7 +52,7 @@ pub struct Refusal {
 }
 
 /// Returns a [`Refusal`] as an error.
-pub fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refusal> {
+pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refusal> {
     Err(Refusal { code, message: message.into() })
 }
 

@@ -150,7 +150,7 @@ impl Topics {
     }
 
     /// Returns whether the cluster may have been restored or recovered at some time.
-    pub fn may_be_restored(&self) -> bool {
+    pub(crate) fn may_be_restored(&self) -> bool {
         self.groups_used >= RESTORE_GAP
     }
 

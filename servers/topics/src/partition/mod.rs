@@ -146,7 +146,7 @@ impl Partitions {
     ///
     /// `configs` lists all partitions after a read barrier, because outdated settings could delete
     /// records that should be kept.
-    pub async fn maintain(
+    pub(crate) async fn maintain(
         self,
         host: HostService,
         configs: impl Fn() -> BoxFuture<'static, Option<Vec<(GroupId, LogConfig)>>>,

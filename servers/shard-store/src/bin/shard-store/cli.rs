@@ -9,9 +9,9 @@ use paxos::Settings;
 use paxos::process::Allowance;
 use paxos::settings::SettingsError;
 use resp_server::access::AccessOptions;
-use resp_server::usage::address;
 use server_kit::demo::BASE_PORT_MAX;
 use server_kit::node_flags::NodeFlags;
+use server_kit::usage::address;
 use shard_store::Options;
 
 const AFTER_HELP: &str = "\

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::admission::ConnectionGuard;
 use crate::authority::Authority;
-use crate::close::Close;
+use crate::close::{Close, KeyFault};
 use crate::endpoint::Purpose;
 use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
@@ -255,7 +255,7 @@ impl Stream {
 
 /// Names the client as the refused side, as both ends present a certificate.
 fn describe(close: Close) -> String {
-    if close.by_peer && close.is_about_certificate() {
+    if close.by_peer && close.key_fault == Some(KeyFault::Certificate) {
         format!("the node refused this client: {}", close.text)
     } else {
         close.text

@@ -44,36 +44,48 @@ pub(crate) struct Close {
     pub(crate) by_peer: bool,
     /// The reason, for logs and errors.
     pub(crate) text: String,
+    /// What was wrong with a refused key, if the reason says so.
+    pub(crate) key_fault: Option<KeyFault>,
 }
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum KeyFault {
+    /// Its certificate was refused.
+    Certificate,
+    /// The membership does not have it.
+    Unknown,
+    /// Another member answered than the one that was dialled.
+    OtherMember,
+}
+
+/// A refusal passes through TLS and over the wire as text, so these phrases are part of the protocol.
+const KEY_FAULTS: [(&str, KeyFault); 5] = [
+    ("its certificate", KeyFault::Certificate),
+    ("is not pinned", KeyFault::Unknown),
+    ("is not a member", KeyFault::Unknown),
+    ("its key was removed", KeyFault::Unknown),
+    ("its key belongs to", KeyFault::OtherMember),
+];
+
 impl Close {
+    /// Classifies the reason, so that its text can later be reworded or extended.
+    pub(crate) fn new(code: Option<Code>, by_peer: bool, text: String) -> Self {
+        let found = KEY_FAULTS.iter().find(|(phrase, _)| text.contains(phrase));
+        let key_fault = found.filter(|_| code == Some(Code::Key)).map(|(_, fault)| *fault);
+        Self { code, by_peer, text, key_fault }
+    }
+
     /// Creates a close initiated by this side.
     pub(crate) fn ours(code: Code, text: impl Into<String>) -> Self {
-        Self { code: Some(code), by_peer: false, text: text.into() }
+        Self::new(Some(code), false, text.into())
     }
 
     pub(crate) fn lost(text: impl Into<String>) -> Self {
-        Self { code: None, by_peer: false, text: text.into() }
+        Self::new(None, false, text.into())
     }
 
     pub(crate) fn is_refusal(&self) -> bool {
         self.code.is_some_and(Code::is_refusal)
-    }
-
-    /// Returns whether a certificate was refused, as opposed to a key that is not pinned.
-    pub(crate) fn is_about_certificate(&self) -> bool {
-        self.code == Some(Code::Key) && self.text.contains("its certificate")
-    }
-
-    /// Returns whether a key was refused because the membership does not have it.
-    pub(crate) fn is_about_unknown_key(&self) -> bool {
-        let phrases = ["is not pinned", "is not a member", "its key was removed"];
-        self.code == Some(Code::Key) && phrases.iter().any(|phrase| self.text.contains(phrase))
-    }
-
-    /// Returns whether another member answered than the one that was dialled.
-    pub(crate) fn is_about_other_member(&self) -> bool {
-        self.code == Some(Code::Key) && self.text.contains("its key belongs to")
     }
 
     /// Converts a TCP or TLS error.
@@ -87,7 +99,7 @@ impl Close {
         if let TlsError::AlertReceived(alert) = tls {
             let code = CRYPTO_ERRORS.start + u64::from(u8::from(*alert));
             let (code, text) = crypto(code, tls.to_string());
-            Self { code, by_peer: true, text }
+            Self::new(code, true, text)
         } else if let TlsError::InvalidMessage(_) = tls {
             Self::ours(Code::Version, ONE_SIDED_TLS)
         } else if let TlsError::PeerIncompatible(
@@ -101,7 +113,7 @@ impl Close {
         } else if let TlsError::InvalidCertificate(error) = tls {
             let alert = u8::from(AlertDescription::from(error.clone()));
             let (code, text) = crypto(CRYPTO_ERRORS.start + u64::from(alert), tls.to_string());
-            Self { code, by_peer: false, text }
+            Self::new(code, false, text)
         } else {
             Self::ours(Code::Key, format!("TLS failed: {tls}"))
         }
@@ -111,27 +123,24 @@ impl Close {
 impl From<ConnectionError> for Close {
     fn from(error: ConnectionError) -> Self {
         match error {
-            ConnectionError::ApplicationClosed(close) => Self {
-                code: Code::parse(close.error_code),
-                by_peer: true,
+            ConnectionError::ApplicationClosed(close) => {
                 // A process that exits while dropping its tasks sends no reason.
-                text: if close.reason.is_empty() { GONE.into() } else { clean(&close.reason) },
-            },
+                let text = if close.reason.is_empty() { GONE.into() } else { clean(&close.reason) };
+                Self::new(Code::parse(close.error_code), true, text)
+            }
             ConnectionError::ConnectionClosed(close) => {
                 let said = words(close.error_code, &close.reason);
                 let (code, text) = crypto(close.error_code.into(), said);
-                Self { code, by_peer: true, text }
+                Self::new(code, true, text)
             }
             ConnectionError::TransportError(error) => {
                 let said = words(error.code, error.reason.as_bytes());
                 let (code, text) = crypto(error.code.into(), said);
-                Self { code, by_peer: false, text }
+                Self::new(code, false, text)
             }
-            ConnectionError::VersionMismatch => Self {
-                code: Some(Code::Version),
-                by_peer: true,
-                text: "no common version of QUIC".into(),
-            },
+            ConnectionError::VersionMismatch => {
+                Self::new(Some(Code::Version), true, "no common version of QUIC".into())
+            }
             ConnectionError::TimedOut => Self::lost("idle timeout"),
             ConnectionError::Reset => Self::lost("the peer reset the connection"),
             ConnectionError::LocallyClosed => Self::lost("closed by this side"),

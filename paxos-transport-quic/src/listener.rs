@@ -32,7 +32,7 @@ use crate::authority::Authority;
 use crate::bind;
 use crate::client::Stream;
 use crate::closable::{DRAIN_TIMEOUT, Sockets};
-use crate::close::Close;
+use crate::close::{Close, KeyFault};
 use crate::connection;
 use crate::endpoint::{self, Purpose};
 use crate::error::QuicError;
@@ -229,7 +229,9 @@ impl Shared {
         let reason = &close.text;
         let mut warnings = self.warnings.lock();
         let interval = self.limits.refused_interval;
-        if close.is_about_certificate() && warnings.admit(paxos_env::time::now(), interval) {
+        if close.key_fault == Some(KeyFault::Certificate)
+            && warnings.admit(paxos_env::time::now(), interval)
+        {
             drop(warnings);
             if close.by_peer {
                 tracing::warn!(%remote, reason, "a client refused this node's certificate");

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use crate::carrier::Carrier;
-use crate::close::{Close, NEW_REPLICA_HINT};
+use crate::close::{Close, KeyFault, NEW_REPLICA_HINT};
 use crate::connection::Connection;
 use crate::identity::Identity;
 use crate::inbox::Inbox;
@@ -266,8 +266,8 @@ impl Shared {
         if !self.inherits_addresses() {
             return false;
         }
-        if !close.is_about_unknown_key() {
-            return close.is_about_other_member();
+        if close.key_fault != Some(KeyFault::Unknown) {
+            return close.key_fault == Some(KeyFault::OtherMember);
         }
 
         let mut refusals = self.unknown_keys.lock();
@@ -303,8 +303,10 @@ impl Shared {
             Code::Replica => "wrong replica id",
             Code::Version => "wrong version",
             Code::Incarnation => "wrong incarnation",
-            Code::Key if close.is_about_certificate() => "bad certificate",
-            Code::Key if self.inherits_addresses() && close.is_about_unknown_key() => {
+            Code::Key if close.key_fault == Some(KeyFault::Certificate) => "bad certificate",
+            Code::Key
+                if self.inherits_addresses() && close.key_fault == Some(KeyFault::Unknown) =>
+            {
                 "not a member"
             }
             Code::Key => "wrong key",

@@ -41,7 +41,7 @@ use crate::carrier::Carrier;
 use crate::client::Stream;
 use crate::clock::unix_now;
 use crate::closable::Sockets;
-use crate::close::Close;
+use crate::close::{Close, KeyFault};
 use crate::credentials::ClusterCredentials;
 use crate::endpoint::{self, Purpose};
 use crate::error::QuicError;
@@ -545,7 +545,7 @@ async fn accept_without_transport(admission: Arc<Admission>, endpoint: Endpoint)
                 // A replica that expects the previous holder of this address refuses its key.
                 Ok(Err(error)) => {
                     let close = Close::from(error);
-                    if !close.is_about_unknown_key() && !close.is_about_other_member() {
+                    if !matches!(close.key_fault, Some(KeyFault::Unknown | KeyFault::OtherMember)) {
                         admission.log_failure(remote, &close);
                     }
                 }

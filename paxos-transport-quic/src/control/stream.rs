@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::recheck::{ConnectionHandle, Recheck};
 use super::{Admission, Caller, ControlStream, Dialled, Shared};
-use crate::close::Close;
+use crate::close::{Close, KeyFault};
 use crate::error::QuicError;
 use crate::identity::Identity;
 use crate::port::{Handler, Incoming};
@@ -83,7 +83,7 @@ async fn answer(admission: &Admission, incoming: Incoming, config: Arc<ServerCon
     match timeout(limit, admit(admission, incoming, config)).await {
         // Fails only if the listener was dropped.
         Ok(Ok(stream)) => drop(admission.streams.send(stream).await),
-        Ok(Err(close)) if close.by_peer && close.is_about_unknown_key() => {
+        Ok(Err(close)) if close.by_peer && close.key_fault == Some(KeyFault::Unknown) => {
             let text = "it has another secret, or does not allow this node's name".to_owned();
             admission.log_failure(remote, &Close { text, ..close });
         }

@@ -31,7 +31,7 @@ use super::record::{self, BODY_MAX, Kind};
 use super::{Socket, Target, connect};
 use crate::admission::{ConnectionGuard, Credentials, SharedClients};
 use crate::bind;
-use crate::close::{Close, GONE};
+use crate::close::{Close, GONE, KeyFault};
 use crate::error::QuicError;
 use crate::identity::Identity;
 use crate::limits::Limits;
@@ -109,7 +109,9 @@ pub(crate) async fn dial(
 /// Converts a dial error. An alert that names no certificate problem means an unknown key.
 fn refused(error: &io::Error) -> Close {
     let close = Close::of_socket(error);
-    let unknown = close.by_peer && close.code == Some(Code::Key) && !close.is_about_certificate();
+    let unknown = close.by_peer
+        && close.code == Some(Code::Key)
+        && close.key_fault != Some(KeyFault::Certificate);
     let text = "its key is not an allowed client key".into();
     if unknown { Close { text, ..close } } else { close }
 }

@@ -120,7 +120,7 @@ pub(super) fn parse_close(body: &[u8]) -> Close {
     let (code, text) = body.split_first_chunk().unwrap_or((&[0; 4], body));
     let code = Code::parse(VarInt::from_u32(u32::from_le_bytes(*code)));
     let text = if text.is_empty() { close::GONE.into() } else { close::clean(text) };
-    Close { code, by_peer: true, text }
+    Close::new(code, true, text)
 }
 
 /// Returns the kind and body range of the first record in `bytes`, or `None` if it is incomplete.

@@ -31,39 +31,13 @@ impl fmt::Display for Severity {
     }
 }
 
-/// The causes of these problems may quote a panic, a codec's error, a key or a setting.
-const PRIVATE_PROBLEMS: [&str; 23] = [
-    "stopped",
-    "state_damaged",
-    "state_diverged",
-    "state_disputed",
-    "divergence_alarm",
-    "state_not_recorded",
-    "state_not_compared",
-    "replay_not_checked",
-    "snapshot_failed",
-    "image_failed",
-    "misread_setting",
-    "leader_task_panicked",
-    "backup_failed",
-    "backup_unverified",
-    "state_repair",
-    "scrub_failed",
-    "duplicate_keys",
-    "command_panicked",
-    "stuck_at_panic",
-    "index_unusable",
-    "migration_blocked",
-    "timer_panicked",
-    "timer_stuck",
-];
 pub(crate) const WITHHELD: &str =
     "the cause may quote data, so only `paxosctl health --cluster` shows it";
 
 /// Something that is wrong with a node. [`fmt::Display`] gives the cause and the remedy on one line.
 ///
 /// The constructors cut each text at 1,000 characters and replace control characters with spaces.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Problem {
     /// A stable name for scripts and alerts, such as `disk_full`.
@@ -74,6 +48,10 @@ pub struct Problem {
     pub cause: String,
     /// What the operator should do.
     pub remedy: String,
+    /// Whether the cause is known to quote no data. Programs send problems in positional formats, so
+    /// this is not serialized, and a decoded problem counts as private.
+    #[serde(skip)]
+    pub(crate) is_public: bool,
 }
 
 impl Problem {
@@ -88,6 +66,7 @@ impl Problem {
             severity: Severity::Unready,
             cause: one_line(&cause.into()),
             remedy: one_line(&remedy.into()),
+            is_public: true,
         }
     }
 
@@ -100,6 +79,11 @@ impl Problem {
         Self { severity: Severity::Warning, ..Self::unready(name, cause, remedy) }
     }
 
+    /// Declares that the cause may quote data, such as a panic, a codec's error, a key or a setting.
+    pub(crate) fn quoting_data(self) -> Self {
+        Self { is_public: false, ..self }
+    }
+
     #[cfg(feature = "service")]
     pub(crate) fn stopping() -> Self {
         Self::unready("stopping", "this node is shutting down", "use another node")
@@ -107,17 +91,27 @@ impl Problem {
 
     /// Returns it without a cause that may quote the application's data, for a page that needs no
     /// authentication. The causes of your own problems are kept.
+    ///
+    /// Call it before you serialize a problem: a deserialized one always loses its cause.
     #[must_use]
     pub fn without_data(&self) -> Self {
-        let is_private = PRIVATE_PROBLEMS.contains(&self.name.as_str());
         let cause =
-            if is_private { format!("{}: {WITHHELD}", self.name) } else { self.cause.clone() };
+            if self.is_public { self.cause.clone() } else { format!("{}: {WITHHELD}", self.name) };
         Self { cause, ..self.clone() }
     }
 
     /// Returns whether it makes the node unready.
     pub fn is_unready(&self) -> bool {
         self.severity == Severity::Unready
+    }
+}
+
+/// A problem equals its deserialized copy.
+impl PartialEq for Problem {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { name, severity, cause, remedy, is_public: _ } = self;
+        (name, severity, cause, remedy)
+            == (&other.name, &other.severity, &other.cause, &other.remedy)
     }
 }
 
@@ -209,5 +203,18 @@ mod tests {
 
         problems.clear("a");
         assert_eq!(problems.list(), []);
+    }
+
+    #[test]
+    fn cause_is_withheld_if_it_quotes_data_or_comes_without_a_declaration() {
+        let problem = Problem::warning("a", "secret", "wait");
+        assert_eq!(problem.without_data().cause, "secret");
+
+        let bytes = postcard::to_stdvec(&problem).expect("it encodes");
+        assert_eq!(bytes, b"\x01a\x01\x06secret\x04wait");
+        let decoded: Problem = postcard::from_bytes(&bytes).expect("it decodes");
+        for private in [decoded, problem.quoting_data()] {
+            assert_eq!(private.without_data().cause, format!("a: {WITHHELD}"));
+        }
     }
 }

@@ -17,6 +17,9 @@ use crate::vitals::Vitals;
 /// The most shards in one load report, which keeps it within gossip's limit.
 const REPORTED_MAX: usize = 2000;
 
+/// Follows vitals whose problems quote no data. Release 0.1.8 sends every cause.
+const WITHOUT_DATA: u8 = 1;
+
 /// A host's load report. Its [`Vitals`] follow it, where release 0.1.2 ignores them.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Load {
@@ -104,14 +107,20 @@ pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool, vitals: &
     let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
     let load = Load { clock_fault, is_draining, led: led.take(REPORTED_MAX).collect() };
-    postcard::to_stdvec(&(load, vitals)).expect("a report can be encoded").into()
+    postcard::to_stdvec(&(load, vitals, WITHOUT_DATA)).expect("a report can be encoded").into()
 }
 
 /// Returns the vitals of the reachable hosts that report them.
 pub(crate) fn vitals(service: &HostService) -> BTreeMap<u16, Vitals> {
     let reachable = service.gossip().into_iter().filter(|host| host.is_reachable);
     let reported = reachable.filter_map(|host| {
-        let (_, vitals): (Load, Vitals) = postcard::from_bytes(&host.load).ok()?;
+        let ((_, mut vitals), rest) =
+            postcard::take_from_bytes::<(Load, Vitals)>(&host.load).ok()?;
+        if rest.first() != Some(&WITHOUT_DATA) {
+            for problem in &mut vitals.problems {
+                *problem = problem.without_data();
+            }
+        }
         Some((host.id.number(), vitals))
     });
     reported.collect()

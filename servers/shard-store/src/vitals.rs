@@ -24,6 +24,7 @@ pub(crate) struct Vitals {
     /// The file system of its directory.
     pub(crate) disk: Option<Disk>,
     pub(crate) traffic: Traffic,
+    /// Without the causes that may quote data, because anyone may read the status page.
     pub(crate) problems: Vec<Problem>,
     /// Its replicas whose clocks are far ahead of its own: the group, and by how many seconds.
     pub(crate) shards_ahead: Vec<(u64, u64)>,

@@ -175,7 +175,7 @@ impl SharedAudit {
                 self.dir.path().display()
             ),
         };
-        Some(Problem::unready(DIVERGED, cause, remedy))
+        Some(Problem::unready(DIVERGED, cause, remedy).quoting_data())
     }
 
     /// Gives the audit an input of the driver. None of those changes the findings.
@@ -215,7 +215,7 @@ impl SharedAudit {
                  state saved in {}, then run `paxosctl clear-alarm`",
                 self.dir.path().display()
             );
-            self.problems.report(Problem::warning(ALARM, cause, remedy));
+            self.problems.report(Problem::warning(ALARM, cause, remedy).quoting_data());
         } else {
             self.problems.clear(ALARM);
         }

@@ -119,11 +119,10 @@ impl Diagnosis {
     /// Describes a replica that has stopped or could not start.
     pub(crate) fn of_stopped(reason: String) -> Self {
         Self {
-            problems: vec![Problem::unready(
-                "stopped",
-                reason,
-                "fix the cause and restart this node",
-            )],
+            problems: vec![
+                Problem::unready("stopped", reason, "fix the cause and restart this node")
+                    .quoting_data(),
+            ],
             leader: LeaderContact::Lost,
             hears_quorum: false,
             is_caught_up: false,

@@ -301,7 +301,7 @@ impl Recorder {
         if let Err(error) = on_thread(store).await {
             let cause = format!("a restart cannot check its replay of recent commands: {error}");
             let remedy = "correct the cause, or run `paxosctl snapshot` before the next upgrade";
-            problems.report(Problem::warning(NOT_RECORDED, cause, remedy));
+            problems.report(Problem::warning(NOT_RECORDED, cause, remedy).quoting_data());
         } else {
             problems.clear(NOT_RECORDED);
         }

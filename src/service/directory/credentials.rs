@@ -110,7 +110,7 @@ pub(crate) fn check_literals(settings: &Settings) -> Result<Option<Problem>, Ser
     if settings.dir.as_deref().is_some_and(Directory::holds_replica) {
         let remedy = "correct the setting; give the old secret as `previous_secret`, or move the \
                       directory to the corrected path while the node is stopped";
-        return Ok(Some(Problem::warning("misread_setting", cause, remedy)));
+        return Ok(Some(Problem::warning("misread_setting", cause, remedy).quoting_data()));
     }
 
     Err(SettingsError::new(format!(

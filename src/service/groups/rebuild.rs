@@ -49,7 +49,7 @@ impl RebuildDelays {
 pub(super) fn damage_problem(cause: &str) -> Problem {
     let remedy = "it is rebuilt while the other replicas have a quorum; otherwise repair its files, \
                   delete paxos-damaged among them and restart, or see `paxosctl recover-groups`";
-    Problem::unready("state_damaged", cause, remedy)
+    Problem::unready("state_damaged", cause, remedy).quoting_data()
 }
 
 impl Groups {

@@ -119,7 +119,8 @@ impl Record<'_> {
         let cause =
             format!("a leader's task of {group} panicked ({} in a row): {message}", self.panics);
         let mut problem =
-            Problem::warning(PROBLEM, cause, "it restarts by itself, but fix the bug");
+            Problem::warning(PROBLEM, cause, "it restarts by itself, but fix the bug")
+                .quoting_data();
         if group == GroupId::default() && self.panics >= UNREADY_PANICS {
             problem.severity = Severity::Unready;
         }

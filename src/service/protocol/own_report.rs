@@ -16,6 +16,9 @@ pub(crate) const TROUBLED_GROUPS_MAX: usize = 20;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct OwnReport {
     pub(crate) node: NodeReport,
+    /// For each problem in `node`, whether its cause quotes no data. Release 0.1.8 does not say.
+    #[serde(default)]
+    pub(crate) public_causes: Vec<bool>,
     pub(crate) troubled_groups: Vec<TroubledGroup>,
     pub(crate) backups: Option<BackupAge>,
     /// Its finished periods, oldest first. Release 0.1.8 reads and sends this in place of `share`.
@@ -28,6 +31,17 @@ pub(crate) struct OwnReport {
     /// The members to which it has no link.
     #[serde(default)]
     pub(crate) absences: Vec<(ReplicaId, Absence)>,
+}
+
+impl OwnReport {
+    /// Returns `node`, with each problem as its sender has declared it.
+    pub(crate) fn declared_node(&self) -> NodeReport {
+        let mut node = self.node.clone();
+        for (problem, is_public) in node.health.problems.iter_mut().zip(&self.public_causes) {
+            problem.is_public = *is_public;
+        }
+        node
+    }
 }
 
 /// What two members exchange about once a second.

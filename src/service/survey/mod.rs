@@ -170,6 +170,7 @@ impl Surveyor {
         let now = node.shared().clock.now();
         let Measured { disk_free_bytes, memory_bytes, .. } = *measured;
         Some(Box::new(OwnReport {
+            public_causes: health.problems.iter().map(|problem| problem.is_public).collect(),
             node: NodeReport {
                 status,
                 health,
@@ -282,9 +283,10 @@ fn surveyed(
         )
     });
 
-    let report = if let Reply::Report(report) = reply { Some(&report.node) } else { None };
+    let own_report = if let Reply::Report(report) = reply { Some(report) } else { None };
+    let report = own_report.map(|report| &report.node);
     let applied = report.map(|report| report.status.applied).or(prefix);
-    let mut aligned = report.cloned().map(Box::new);
+    let mut aligned = own_report.map(|report| Box::new(report.declared_node()));
     if let Some(report) = &mut aligned {
         align_warning(report);
     }

@@ -84,13 +84,13 @@ impl Panics {
             "commands that have panicked since this start, and were undone: {}; the last one {}",
             self.count, self.last
         );
-        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY));
+        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY).quoting_data());
     }
 
     /// The warning stays if the replica takes a copy instead.
     pub(crate) fn report_undecided(&self, dir: &StateDir) {
         let cause = format!("this build could not apply a command, which {}", self.last);
-        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY));
+        dir.report_problem(Problem::warning(PROBLEM, cause, REMEDY).quoting_data());
     }
 }
 

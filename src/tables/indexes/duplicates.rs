@@ -75,7 +75,7 @@ impl Duplicates {
         } else {
             let cause = format!("several rows share keys of a unique index: {}", shown.join(", "));
             let remedy = "change or remove those rows; `IndexView::duplicates` lists all such keys";
-            dir.report_problem(Problem::warning(PROBLEM, cause, remedy));
+            dir.report_problem(Problem::warning(PROBLEM, cause, remedy).quoting_data());
         }
         Ok(())
     }

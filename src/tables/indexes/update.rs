@@ -22,7 +22,7 @@ type Entries = Vec<(Bytes, Row)>;
 pub(crate) fn unusable(cause: &io::Error) -> Problem {
     let remedy = "this node rejects the requests that need the index; roll out a release whose function \
                   depends only on its row, and never panics";
-    Problem::warning(PROBLEM, cause.to_string(), remedy)
+    Problem::warning(PROBLEM, cause.to_string(), remedy).quoting_data()
 }
 
 fn lacks(entries: &Entries, key: &Bytes) -> bool {

@@ -28,8 +28,8 @@ impl Hosted {
         let mut measuring = None;
         let mut usage = (None, None);
         loop {
-            let mut problems = self.service().probes().report().problems;
-            problems.truncate(PROBLEMS_MAX);
+            let problems = self.service().probes().report().problems;
+            let problems = problems.iter().take(PROBLEMS_MAX).map(Problem::without_data).collect();
             let (memory_bytes, disk) = usage;
             *self.vitals.lock() = Vitals {
                 version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -73,10 +73,6 @@ impl Report {
         let of_splits = splits.iter_mut().map(|row| &mut row.start);
         let of_merges = self.merges.iter_mut().map(|row| &mut row.start);
         of_shards.chain(of_splits).chain(of_merges).for_each(key::withhold_name);
-
-        for problem in self.vitals.values_mut().flat_map(|vitals| &mut vitals.problems) {
-            *problem = problem.without_data();
-        }
     }
 
     pub(super) fn is_reachable(&self, id: u16) -> bool {

@@ -105,7 +105,7 @@ impl Comparisons {
         );
         let remedy = "start all members; if no majority forms, keep one state and replace the \
                       members that differ from it";
-        deps.env.shared.problems.report(Problem::unready(DISPUTED, cause, remedy));
+        deps.env.shared.problems.report(Problem::unready(DISPUTED, cause, remedy).quoting_data());
     }
 
     /// Compares the digests of a slot, and logs a difference. Returns why this node must stop.

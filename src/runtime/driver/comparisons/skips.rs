@@ -346,7 +346,8 @@ impl Comparisons {
 
         let cause =
             format!("this replica waits before {slot}, where a command {}", skips.message());
-        let problem = Problem::unready(PROBLEM, cause, remedy.describe(deps.env.group));
+        let problem =
+            Problem::unready(PROBLEM, cause, remedy.describe(deps.env.group)).quoting_data();
         let is_refusal = matches!(remedy, Remedy::Upgraded(_));
         skips.set_overdue(self.skipping.is_paused, is_refusal.then(|| problem.clone()));
         deps.env.shared.problems.report(problem);

@@ -466,7 +466,7 @@ impl Scheduler {
             Err(_) => "command".to_owned(),
         };
         let cause = format!("a timer is {seconds} s late, because its {command:.400} {outcome}");
-        deps.env.shared.problems.report(Problem::warning(STUCK, cause, remedy));
+        deps.env.shared.problems.report(Problem::warning(STUCK, cause, remedy).quoting_data());
     }
 
     fn lateness(deps: &mut Deps<'_>, due: LogClock) -> Duration {

@@ -164,11 +164,14 @@ impl Snapshots {
     /// Publishes the outcome of a snapshot that lets the log be trimmed.
     pub(super) fn report_snapshot(env: &Env, result: &Result<SnapshotInfo, MakeSnapshotError>) {
         if let Err(MakeSnapshotError::Failed(cause)) = result {
-            env.shared.problems.report(Problem::warning(
-                SNAPSHOT_FAILED,
-                format!("cannot make a snapshot, so the log grows and backups fail: {cause}"),
-                "correct the cause, and confirm it with `paxosctl snapshot`",
-            ));
+            env.shared.problems.report(
+                Problem::warning(
+                    SNAPSHOT_FAILED,
+                    format!("cannot make a snapshot, so the log grows and backups fail: {cause}"),
+                    "correct the cause, and confirm it with `paxosctl snapshot`",
+                )
+                .quoting_data(),
+            );
         } else if result.is_ok() {
             env.shared.problems.clear(SNAPSHOT_FAILED);
         }
@@ -181,7 +184,7 @@ impl Snapshots {
             SNAPSHOT_FAILED,
             format!("the restored or recovered group elects no leader before its first snapshot: {error}"),
             "free disk space, or start a release that can write the state; the node keeps trying",
-        ));
+        ).quoting_data());
     }
 
     #[cfg(feature = "service")]

@@ -121,7 +121,7 @@ impl Schedule<'_> {
         };
         let remedy = "if it lasts, check the `backup` settings and the destination. If that is \
                       full, enlarge it or lower `backup.keep`";
-        problems.report(Problem::warning(FAILED, cause, remedy));
+        problems.report(Problem::warning(FAILED, cause, remedy).quoting_data());
     }
 }
 

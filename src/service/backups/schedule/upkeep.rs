@@ -117,6 +117,6 @@ impl Upkeep<'_> {
         backups.meters.verify_failures.fetch_add(1, Ordering::Relaxed);
         let cause = format!("the newest backup cannot be read back: {error}");
         let remedy = "check the destination, and the older backups with `paxosctl verify --all`";
-        backups.state.problems.report(Problem::warning(UNVERIFIED, cause, remedy));
+        backups.state.problems.report(Problem::warning(UNVERIFIED, cause, remedy).quoting_data());
     }
 }

@@ -89,7 +89,7 @@ impl StateDir {
             "they are replaced once an intact replica runs and has caught up. If it cannot catch \
              up, see `paxosctl recover-groups`, or `paxosctl recover` for the main group. If there is \
              none, repair them, delete paxos-damaged among them and restart, or restore a backup",
-        ));
+        ).quoting_data());
 
         node.set_damaged(true);
         self.0.replacement.send_replace(Replacement::AwaitsSource);

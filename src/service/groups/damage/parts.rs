@@ -38,28 +38,25 @@ enum Obstacle {
 }
 
 fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
-    match obstacle {
-        None | Some(Obstacle::Unreachable) => Problem::unready(
-            STATE_REPAIR,
-            cause,
+    let (cause, remedy) = match obstacle {
+        None | Some(Obstacle::Unreachable) => (
+            cause.to_owned(),
             "keep the other replicas running until it is repaired from them, and check the disk",
         ),
-        Some(Obstacle::Failed(error)) => Problem::unready(
-            STATE_REPAIR,
+        Some(Obstacle::Failed(error)) => (
             format!("{cause}, and its repair failed: {error}"),
             "correct the cause; the repair is tried again by itself",
         ),
-        Some(Obstacle::Outdated(_)) => Problem::unready(
-            STATE_REPAIR,
-            cause,
+        Some(Obstacle::Outdated(_)) => (
+            cause.to_owned(),
             "upgrade the other replicas' hosts, whose release cannot repair it, or replace this node",
         ),
-        Some(Obstacle::NoSource) => Problem::unready(
-            STATE_REPAIR,
+        Some(Obstacle::NoSource) => (
             format!("{cause}, and no running replica has an intact copy"),
             "start the other replicas, delete that data through the service, or restore a backup",
         ),
-    }
+    };
+    Problem::unready(STATE_REPAIR, cause, remedy).quoting_data()
 }
 
 impl LocalReplica<'_> {

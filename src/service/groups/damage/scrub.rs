@@ -67,7 +67,7 @@ impl Scrub<'_> {
                 Err(error) => {
                     let cause = format!("the scrub cannot verify all files: {error}");
                     let remedy = "correct the cause; the scrub tries again by itself";
-                    problems.report(Problem::warning(SCRUB_FAILED, cause, remedy));
+                    problems.report(Problem::warning(SCRUB_FAILED, cause, remedy).quoting_data());
                     sleep(interval.min(FIRST_DELAY)).await;
                 }
             }

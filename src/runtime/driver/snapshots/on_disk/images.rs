@@ -231,10 +231,13 @@ impl Snapshots {
         env.mark_status_changed();
 
         let Some(cause) = failure else { return env.shared.problems.clear(IMAGE_FAILED) };
-        env.shared.problems.report(Problem::warning(
-            IMAGE_FAILED,
-            format!("cannot copy the state, which backups and new replicas need: {cause}"),
-            "correct the cause; a replica tries again by itself",
-        ));
+        env.shared.problems.report(
+            Problem::warning(
+                IMAGE_FAILED,
+                format!("cannot copy the state, which backups and new replicas need: {cause}"),
+                "correct the cause; a replica tries again by itself",
+            )
+            .quoting_data(),
+        );
     }
 }

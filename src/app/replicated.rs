@@ -22,6 +22,7 @@ use super::upkeep::{Upkeep, Urgency};
 use super::{Answer, App, Context, QueryHandler, Read, Reply, due_clock, image};
 use crate::equal_states::audit::{Pauses, StateAccess, Subject};
 use crate::runtime::worker::thread::on_thread;
+use crate::types::machine::hooks::Hooks;
 use crate::types::machine::{
     Batch, CommandSpans, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
@@ -104,6 +105,20 @@ impl<A: App> Replicated<A> {
         Arc::clone(&self.state)
     }
 
+    pub(crate) fn state_access(&self) -> StateAccess {
+        let live = || LiveState {
+            state: self.shared_state(),
+            slot: Arc::clone(&self.slot),
+            drop_fields: self.drop_fields.clone(),
+            upkeep: Arc::clone(&self.upkeep),
+            urgency: Urgency::Awaited,
+        };
+        let replayable = Arc::new(live());
+        let pauses = Arc::clone(&self.pauses);
+        let inspector = Box::new(live());
+        StateAccess { subject: Subject::App, inspector, replayable, pauses }
+    }
+
     /// Answers remote queries with a handler that other machines share.
     pub(crate) fn with_queries(mut self, queries: QueryHandler<A>) -> Self {
         self.queries = queries;
@@ -181,18 +196,9 @@ impl<A: App> StateMachine for Replicated<A> {
         self.state().digest()
     }
 
-    fn state_access(&self) -> Option<StateAccess> {
-        let live = || LiveState {
-            state: self.shared_state(),
-            slot: Arc::clone(&self.slot),
-            drop_fields: self.drop_fields.clone(),
-            upkeep: Arc::clone(&self.upkeep),
-            urgency: Urgency::Awaited,
-        };
-        let replayable = Arc::new(live());
-        let pauses = Arc::clone(&self.pauses);
-        let inspector = Box::new(live());
-        Some(StateAccess { subject: Subject::App, inspector, replayable, pauses })
+    #[inline]
+    fn hooks() -> Hooks<Self> {
+        Hooks { state_access: Some(Self::state_access), tables: None }
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {

@@ -20,7 +20,6 @@ use paxos_core::ids::{LogClock, Slot};
 use crate::app::inspect::cpu_time;
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
 use crate::base::blocking::spawn_blocking;
-use crate::equal_states::audit::StateAccess;
 use crate::equal_states::migration_step::{Build, MigrationStep};
 use crate::service::StateDir;
 use crate::tables::TableApp;
@@ -44,6 +43,7 @@ use crate::types::codec::{CodecError, cbor};
 use crate::types::error::{Rejection, catching};
 use crate::types::machine::files::StateFiles;
 use crate::types::machine::founding::Founding;
+use crate::types::machine::hooks::{Hooks, TableHooks, TableMachine};
 use crate::types::machine::migrations::Migrations;
 use crate::types::machine::{
     AnswerQueries, Batch, CommandSpans, MigrationStatus, SnapshotError, SnapshotStream,
@@ -123,6 +123,26 @@ impl<A: TableApp> Tables<A> {
         ReadBatch::new(self.readers.clone(), self.store.watched_view(), self.queries.clone())
     }
 
+    fn describe_error(reply: &Reply<Result<A::Reply, A::Error>>) -> String {
+        match reply.value() {
+            Ok(Ok(_)) => String::new(),
+            Ok(Err(error)) => {
+                match catching(|| cbor::encode_one_way(error)).map_err(CodecError).flatten() {
+                    Ok(bytes) => cbor::json::render(&bytes, true).to_string(),
+                    Err(error) => error.0,
+                }
+            }
+            Err(reason) => reason.clone(),
+        }
+    }
+
+    fn query_beside(&self) -> AnswerQueries<Read<View>, Answer> {
+        let batch = self.new_batch();
+        Box::new(|reads, mut callers| {
+            async move { batch.answer(reads, &mut *callers).await }.boxed()
+        })
+    }
+
     /// Runs `change` on a thread, as the content of one slot.
     async fn apply_slot<T: Default + Send + 'static>(
         &mut self,
@@ -168,6 +188,59 @@ impl<A> Drop for Tables<A> {
     }
 }
 
+impl<A: TableApp> TableMachine for Tables<A> {
+    fn pending_migration(&self) -> Option<MigrationStatus> {
+        self.pacing.as_ref()?.status(&self.view(), self.store.buffer_bytes)
+    }
+
+    fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
+        let build = self.pacing.as_ref().map(|pacing| pacing.build);
+        // A trial also lists the duplicates in these.
+        let mut later = self.store.schema.becoming_unique(0);
+        let build = build.or_else(|| later.next().map(|_| Build::NONE))?;
+        Some(Arc::new(MigrationAccess::new(&self.store, build)))
+    }
+
+    fn founding(&self) -> Founding {
+        let schema = &self.store.schema;
+        Founding {
+            entry: founding::entry(schema),
+            retired_level: schema.retired.last().map_or(0, |retired| retired.level),
+            is_blank: self.applied() == Slot::ZERO,
+        }
+    }
+
+    fn expect_founding(&mut self, entries: Vec<Bytes>) {
+        self.foundings = entries;
+    }
+
+    fn expect_image_at(&mut self, level: u32) {
+        self.image_level = Some(level);
+    }
+
+    fn apply_migration_step(
+        &mut self,
+        slot: Slot,
+        clock: LogClock,
+        step: MigrationStep,
+    ) -> BoxFuture<'_, ()> {
+        let take = move |tx: &mut Transaction, cx: &Context| {
+            let began = cpu_time();
+            (A::migration_step(tx, cx, step).err(), cpu_time().saturating_sub(began))
+        };
+        Box::pin(async move {
+            let (obstacle, cost) = self.apply_slot(slot, clock, take).await;
+            if let Some(pacing) = &mut self.pacing {
+                pacing.on_step(&self.store.view(), step.rows, cost, obstacle);
+            }
+        })
+    }
+
+    fn objection_to_apps(&self) -> &'static str {
+        BELONGS_TO_APP
+    }
+}
+
 #[async_trait]
 impl<A: TableApp> StateMachine for Tables<A> {
     type Command = A::Command;
@@ -200,21 +273,17 @@ impl<A: TableApp> StateMachine for Tables<A> {
         self.apply_slot(slot, clock, apply).await
     }
 
-    fn is_error_reply(reply: &Self::Reply) -> bool {
-        !matches!(reply.value(), Ok(Ok(_)))
-    }
-
-    fn describe_error(reply: &Self::Reply) -> String {
-        match reply.value() {
-            Ok(Ok(_)) => String::new(),
-            Ok(Err(error)) => {
-                match catching(|| cbor::encode_one_way(error)).map_err(CodecError).flatten() {
-                    Ok(bytes) => cbor::json::render(&bytes, true).to_string(),
-                    Err(error) => error.0,
-                }
-            }
-            Err(reason) => reason.clone(),
-        }
+    #[inline]
+    fn hooks() -> Hooks<Self> {
+        let tables = TableHooks::<Self> {
+            is_error_reply: |reply| !matches!(reply.value(), Ok(Ok(_))),
+            describe_error: Self::describe_error,
+            query_beside: Self::query_beside,
+            query_in_span: |tables, read, span| read.in_span(span, tables.queries.clone()),
+            untyped: |tables| tables,
+            untyped_mut: |tables| tables,
+        };
+        Hooks { state_access: Some(|tables| tables.audited.access()), tables: Some(tables) }
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {
@@ -222,76 +291,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
         Some((due_clock(due), command))
     }
 
-    fn pending_migration(&self) -> Option<MigrationStatus> {
-        self.pacing.as_ref()?.status(&self.view(), self.store.buffer_bytes)
-    }
-
-    fn migration_access(&self) -> Option<Arc<dyn Migrations>> {
-        let build = self.pacing.as_ref().map(|pacing| pacing.build);
-        // A trial also lists the duplicates in these.
-        let mut later = self.store.schema.becoming_unique(0);
-        let build = build.or_else(|| later.next().map(|_| Build::NONE))?;
-        Some(Arc::new(MigrationAccess::new(&self.store, build)))
-    }
-
-    fn founding(&self) -> Option<Founding> {
-        let schema = &self.store.schema;
-        Some(Founding {
-            entry: founding::entry(schema),
-            retired_level: schema.retired.last().map_or(0, |retired| retired.level),
-            is_blank: self.applied() == Slot::ZERO,
-        })
-    }
-
-    fn expect_founding(&mut self, entries: Vec<Bytes>) -> bool {
-        self.foundings = entries;
-        true
-    }
-
-    fn expect_image_at(&mut self, level: u32) {
-        self.image_level = Some(level);
-    }
-
-    fn apply_migration_step(
-        &mut self,
-        slot: Slot,
-        clock: LogClock,
-        step: MigrationStep,
-    ) -> BoxFuture<'_, ()> {
-        let take = move |tx: &mut Transaction, cx: &Context| {
-            let began = cpu_time();
-            (A::migration_step(tx, cx, step).err(), cpu_time().saturating_sub(began))
-        };
-        Box::pin(async move {
-            let (obstacle, cost) = self.apply_slot(slot, clock, take).await;
-            if let Some(pacing) = &mut self.pacing {
-                pacing.on_step(&self.store.view(), step.rows, cost, obstacle);
-            }
-        })
-    }
-
     async fn query(&self, read: Read<View>) -> Answer {
         let failed = |rejection: Rejection| Answer::new(Err(CodecError(rejection.to_string())));
         self.new_batch().answer_one(read).await.map_err(Rejection::from).unwrap_or_else(failed)
-    }
-
-    fn query_beside(&self) -> Option<AnswerQueries<Read<View>, Answer>> {
-        let batch = self.new_batch();
-        Some(Box::new(|reads, mut callers| {
-            async move { batch.answer(reads, &mut *callers).await }.boxed()
-        }))
-    }
-
-    fn query_in_span(&self, read: Read<View>, span: tracing::Span) -> Read<View> {
-        read.in_span(span, self.queries.clone())
-    }
-
-    fn state_access(&self) -> Option<StateAccess> {
-        Some(self.audited.access())
-    }
-
-    fn objection_to_apps(&self) -> Option<&'static str> {
-        Some(BELONGS_TO_APP)
     }
 
     fn level(&self) -> u32 {

@@ -33,6 +33,7 @@ use crate::types::codec::CommandCodec;
 use crate::types::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::types::machine::StateMachine;
 use crate::types::machine::founding;
+use crate::types::machine::hooks;
 use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 
 /// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
@@ -140,7 +141,7 @@ impl<M: StateMachine> Client<M> {
         let deadline = self.deadline();
         drop(command);
         let outcome = self.execute_once(payload, deadline, ReplyTo::COMMAND, &event).await;
-        event.finish_write(&outcome, M::is_error_reply);
+        event.finish_write(&outcome, hooks::is_error_reply::<M>);
         Ok(outcome?.reply)
     }
 
@@ -225,7 +226,7 @@ impl<M: StateMachine> Client<M> {
                     .await
             }
         };
-        event.finish_write(&outcome, M::is_error_reply);
+        event.finish_write(&outcome, hooks::is_error_reply::<M>);
         outcome
     }
 
@@ -283,7 +284,7 @@ impl<M: StateMachine> Client<M> {
         let payload = event.check(self.encode(&command))?;
         drop(command);
         let outcome = self.attempt_encoded(Some(name), payload, ReplyTo::COMMAND, &event).await;
-        event.finish_write(&outcome, M::is_error_reply);
+        event.finish_write(&outcome, hooks::is_error_reply::<M>);
         outcome
     }
 

@@ -22,6 +22,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::types::error::ClientError;
 use crate::types::machine::StateMachine;
+use crate::types::machine::hooks;
 use crate::types::request::{Applied, Consistency};
 
 /// Returns whether any timeline can be on, at the cost of one load. Only the caller's subscriber
@@ -276,6 +277,6 @@ impl Timeline {
         &self,
         outcome: &Result<Applied<Vec<M::Reply>>, ClientError>,
     ) {
-        self.finish_write(outcome, |replies| replies.iter().any(M::is_error_reply));
+        self.finish_write(outcome, |replies| replies.iter().any(hooks::is_error_reply::<M>));
     }
 }

@@ -29,6 +29,7 @@ use crate::service::groups::GroupError;
 use crate::service::state::State;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
+use crate::types::machine::hooks;
 use crate::types::request::{Applied, Delivery};
 
 pub(super) enum Target<M: StateMachine> {
@@ -168,7 +169,7 @@ impl<M: StateMachine> Target<M> {
             let payload = event.check(client.encode(&command))?;
             let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND, &event).await;
             let Some(routed) = hosted.fallback(&outcome, began) else {
-                event.finish_write(&outcome, M::is_error_reply);
+                event.finish_write(&outcome, hooks::is_error_reply::<M>);
                 return outcome;
             };
             return event.lend(Box::pin(routed.encode_and_send(delivery, command))).await;

@@ -218,9 +218,8 @@ fn costly_records_use_the_hash_of_a_comparison() {
 async fn record_is_the_same_with_the_hash_of_a_comparison() {
     use crate::app::Replicated;
     use crate::equal_states::audit::Depth;
-    use crate::types::machine::StateMachine as _;
 
-    let access = Replicated::new(Costly::new(Kind::Small)).state_access().unwrap();
+    let access = Replicated::new(Costly::new(Kind::Small)).state_access();
     let inspection = access.inspector.inspect(Depth::Quick).await.unwrap();
     let capture = access.replayable.capture_hashed(inspection.fingerprint).unwrap();
     assert_eq!(capture.record, access.replayable.capture().unwrap().record);

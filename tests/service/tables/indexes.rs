@@ -13,6 +13,7 @@ use paxos::tables::{
     AnyIndex, AnyTable, Borrowed, ForEachRow, Index, Migration, MoveRows, Retired, Table, TableApp,
     Tables, Transaction, View,
 };
+use paxos::types::machine::TableMachine as _;
 use paxos::{Context, LogClock, StateDir, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use tempfile::tempdir;

@@ -14,6 +14,7 @@ use crate::runtime::wire::payload::Payload;
 use crate::types::codec::CodecError;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
+use crate::types::machine::hooks;
 use crate::types::request::{Applied, SessionRequest};
 
 impl<M: StateMachine> RemoteClient<M> {
@@ -81,7 +82,7 @@ impl<M: StateMachine> RemoteClient<M> {
     ) -> Result<Applied<M::Reply>, ClientError> {
         let payload = Payload::encode(&*self.codec, &command);
         drop(command);
-        self.send_as(in_session(name, payload), M::is_error_reply).await
+        self.send_as(in_session(name, payload), hooks::is_error_reply::<M>).await
     }
 
     /// Like [`RemoteClient::execute_in_session`], for a group of commands as in

@@ -35,6 +35,7 @@ use crate::runtime::wire::payload::Payload;
 use crate::types::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
+use crate::types::machine::hooks;
 use crate::types::request::{Applied, Consistency, Delivery};
 
 /// A client for programs that do not run a node: the remote counterpart of [`crate::Client`].
@@ -215,7 +216,7 @@ impl<M: StateMachine> RemoteClient<M> {
             Delivery::ExactlyOnce => CallKind::ExactlyOnce,
             Delivery::AtMostOnce => CallKind::AtMostOnce,
         };
-        self.send_as(encoded(payload.map(kind)), M::is_error_reply)
+        self.send_as(encoded(payload.map(kind)), hooks::is_error_reply::<M>)
     }
 
     /// Applies `commands` exactly once, in order and with no other command between them, and
@@ -316,7 +317,7 @@ fn encoded(kind: Result<CallKind, CodecError>) -> Result<CallKind, ClientError> 
 }
 
 fn has_error_reply<M: StateMachine, R: AsRef<[M::Reply]>>(replies: &R) -> bool {
-    replies.as_ref().iter().any(M::is_error_reply)
+    replies.as_ref().iter().any(hooks::is_error_reply::<M>)
 }
 
 impl<M: StateMachine> RemoteClient<M>

@@ -25,6 +25,7 @@ use crate::runtime::wire::payload::Payload;
 use crate::types::codec::{CodecError, CommandCodec, Limits, checked};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
+use crate::types::machine::hooks;
 use crate::types::request::{Consistency, SessionRequest};
 
 /// The reason why a query is refused if its type is not known to be serializable.
@@ -179,7 +180,7 @@ impl<M: StateMachine> NodeExecutor<M> {
             (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         } else {
             let outcome = client.attempt_encoded(name, payload, ReplyTo::COMMAND, &event).await;
-            event.finish_write(&outcome, M::is_error_reply);
+            event.finish_write(&outcome, hooks::is_error_reply::<M>);
             let applied = outcome?;
             (applied.slot, checked::encode_short_lived(&applied.reply, limits))
         };

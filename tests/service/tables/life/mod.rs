@@ -12,6 +12,7 @@ use std::{env, fs, thread};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use paxos::tables::Tables;
+use paxos::types::machine::TableMachine as _;
 use paxos::{LogClock, Slot, StateMachine as _};
 use tempfile::{TempDir, tempdir};
 use testkit::Rng;

@@ -14,11 +14,7 @@ use std::env;
 use std::process::{Command, ExitCode};
 
 use bytes::Bytes;
-
-use crate::cluster::Cluster;
-
-#[path = "../benches/core/cluster.rs"]
-mod cluster;
+use paxos_benches::replicas::Cluster;
 
 /// Commands per batch, batches to count, and the instruction limit per command over all three
 /// replicas. Each limit is about 5 % above the count on x86-64 in the gate's build. Lower it

@@ -3,11 +3,10 @@
 //! `Redb` and `open` are the storage. The rest runs the conformance suite and a cluster on it.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-mod adapter_scenario;
-
 use std::error::Error;
 use std::path::Path;
 
+use adapter_kit::scenario;
 use paxos::Settings;
 use paxos::core::port::Storage;
 use paxos::core::sim::suite::storage::{Testbed, run};
@@ -74,7 +73,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let passed = run(|| Directory(TempDir::new().expect("a temporary directory can be created")))?;
     println!("{passed}");
 
-    let addresses = adapter_scenario::free_addresses()?;
+    let addresses = scenario::free_addresses()?;
     let first = addresses[0].clone();
     let adapt = |_: usize, settings: Settings| settings.storage_adapter(open);
     let restore = async |file: &Path, settings: Settings| -> Result<(), Box<dyn Error>> {
@@ -82,7 +81,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         RestoreOrder::record_with(&settings, &first)?.restore(&backup)?;
         Ok(())
     };
-    Box::pin(adapter_scenario::run_restoring(addresses, adapt, restore)).await?;
+    Box::pin(scenario::run_restoring(addresses, adapt, restore)).await?;
     println!("a cluster on redb was founded, changed, backed up and restored");
     Ok(())
 }

@@ -4,9 +4,8 @@
 
 use std::{io, path::PathBuf};
 
+use adapter_kit::scenario;
 use tokio::net::{UnixListener, UnixStream};
-
-mod adapter_scenario;
 
 /// Keeps one socket file per address in a directory.
 struct UnixSockets(PathBuf);
@@ -74,5 +73,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let sockets = || UnixSockets(root.path().to_owned());
     let report = paxos::sim::suite::carrier(peers, async |_| sockets()).await;
     eprintln!("{report}");
-    adapter_scenario::run(peers.map(str::to_owned), |_, settings| settings.carrier(sockets())).await
+    scenario::run(peers.map(str::to_owned), |_, settings| settings.carrier(sockets())).await
 }

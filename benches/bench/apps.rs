@@ -4,6 +4,7 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bench_keys::Keys;
 use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
 use paxos::low_level::node::Node;
@@ -15,7 +16,6 @@ use paxos::{AppNode, Group, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
-use crate::keys::Keys;
 use crate::records::{Command, Get, IndexedRecords, Record, Records, StoredRecords};
 use crate::runtime::OwnRuntime;
 

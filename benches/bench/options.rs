@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bench_keys::Keys;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, Parser, ValueEnum};
 use paxos::Consistency;
@@ -17,7 +18,6 @@ use paxos_benches::cluster::Plan;
 use crate::apps::{AppPlan, CommandType, StateType};
 use crate::client::{Mix, payload};
 use crate::fault::Fault;
-use crate::keys::Keys;
 use crate::target::{LINKS_MAX, Placement};
 use crate::trial::Trial;
 

@@ -4,14 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bench_keys::hash;
 use bytes::Bytes;
 use paxos::app::Query;
 use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction, View};
 use paxos::{App, Context};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
-
-use crate::keys::hash;
 
 /// The number of parts of the map. After a fork, a write copies only its part.
 const PARTS: usize = 4096;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bench_keys::hash;
 use paxos::bench::{Answer, Bench, Caller, Load, LoadError};
 use paxos::tables::{TableApp as _, Transaction, View};
 use paxos::{Settings, TestCluster};
 use tokio::sync::Semaphore;
 
-use crate::keys::hash;
 use crate::records::{
     BY_HASH, BY_VERSION, Command, IndexedRecords, RECORDS, Record, Records, StoredRecords,
 };

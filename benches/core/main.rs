@@ -1,4 +1,4 @@
-//! W-core: measures the protocol core on the three replicas of [`cluster`].
+//! W-core: measures the protocol core on the three replicas of [`Cluster`].
 //!
 //! Each command is submitted separately as its own `Bytes`, and `per_drain` commands form a batch.
 //! There is no wire, so codec and checksum costs are excluded.
@@ -7,12 +7,9 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
 #![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 
-mod cluster;
-
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-
-use crate::cluster::{Cluster, TRIM_EACH};
+use paxos_benches::replicas::{Cluster, TRIM_EACH};
 
 /// Commits and applies `count` commands everywhere, `per_drain` to a batch.
 fn run(cluster: &mut Cluster, count: u64, per_drain: u64, payload: &Bytes) {

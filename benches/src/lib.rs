@@ -2,4 +2,5 @@
 
 pub mod cluster;
 pub mod kv;
+pub mod replicas;
 pub mod sync_time;

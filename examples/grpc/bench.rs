@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use adapter_kit::measure;
 use paxos::bench::{Load, Report};
 use paxos::quic::Carrier;
 use tokio::net::TcpListener;
@@ -10,7 +11,6 @@ use tonic::service::Routes;
 
 use crate::api::Numbers;
 use crate::carrier::GrpcCarrier;
-use crate::measure::measure;
 
 pub(crate) async fn compare(loads: &[Load]) -> Result<Report, Box<dyn Error>> {
     let tcp = measure::<Numbers>(loads, async |settings, _| Ok(settings.transport([Carrier::Tcp])));

@@ -1,8 +1,5 @@
-//! A carrier over gRPC, which is one more service of a tonic server. It needs only `Names` of this
-//! example. The library's mutual TLS runs inside each call, so the service checks no credentials.
-
-#[path = "../carrier_names.rs"]
-mod names;
+//! A carrier over gRPC, which is one more service of a tonic server. It also needs [`Names`].
+//! The library's mutual TLS runs inside each call, so the service checks no credentials.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -11,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use adapter_kit::Names;
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc::{Receiver, Sender, channel};
 use futures::{SinkExt as _, Stream, StreamExt as _, future::BoxFuture};
@@ -20,8 +18,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming, body::Body, transport::Endpoint};
 use tonic_prost::ProstCodec;
-
-use self::names::Names;
 
 /// Its messages are `google.protobuf.BytesValue`, which prost implements for `Bytes`.
 const METHOD: &str = "/paxos.Carrier/Connect";

@@ -22,8 +22,6 @@
 mod api;
 mod bench;
 mod carrier;
-#[path = "../adapter_scenario/measure.rs"]
-mod measure;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -133,9 +131,6 @@ async fn print(command: impl Future<Output = Result<String, Box<dyn Error>>>) ->
     }
 }
 
-#[cfg(test)]
-#[path = "../adapter_scenario/mod.rs"]
-mod adapter_scenario;
 #[cfg(test)]
 #[cfg(unix)]
 mod process_tests;

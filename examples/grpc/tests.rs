@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use adapter_kit::scenario;
 use bytes::Bytes;
 use futures::channel::mpsc::{Receiver, Sender, channel};
 use futures::future::try_join_all;
@@ -20,7 +21,6 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 use tonic_prost::ProstCodec;
 
-use crate::adapter_scenario;
 use crate::bench::{compare, serve_carrier};
 use crate::carrier::{
     BACKLOG, CHUNK_BYTES_MAX, GrpcCarrier, KEEPALIVE_INTERVAL, SILENCE_MAX, WINDOW_BYTES,
@@ -66,7 +66,7 @@ async fn carrier_passes_the_suite() {
 async fn carrier_passes_the_shared_scenario() {
     let (addresses, carriers) = servers().await;
     let scenario =
-        adapter_scenario::run(addresses, |node, settings| settings.carrier(carriers[node].clone()));
+        scenario::run(addresses, |node, settings| settings.carrier(carriers[node].clone()));
     Box::pin(scenario).await.unwrap();
 }
 

@@ -6,6 +6,7 @@
 
 use std::error::Error;
 
+use adapter_kit::scenario;
 use paxos::StateMachine;
 use paxos::core::membership::Member;
 use paxos::low_level::node::{Config, Format, Node};
@@ -14,8 +15,6 @@ use paxos::storage::MemoryStorage;
 use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId};
 use paxos::types::machine::Batch;
 
-#[path = "../adapter_scenario/mod.rs"]
-mod adapter_scenario;
 mod transport;
 
 use transport::{FRAME_BYTES_MAX, UdpTransport};
@@ -45,7 +44,7 @@ impl StateMachine for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let ids = [1, 2, 3].map(ReplicaId::new);
-    let addresses: [String; 3] = adapter_scenario::free_addresses()?;
+    let addresses: [String; 3] = scenario::free_addresses()?;
     let member = |(id, address)| Member { addresses: vec![address], ..Member::new(id) };
     let members: Vec<_> = ids.into_iter().zip(addresses).map(member).collect();
     // Every message must fit in a datagram.
@@ -70,10 +69,42 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     // Under `paxos::open`, founding and joining use TCP, which leaves the UDP port to the adapter.
-    let scenario = adapter_scenario::run(adapter_scenario::free_addresses()?, |_, mut settings| {
+    let run = scenario::run(scenario::free_addresses()?, |_, mut settings| {
         settings.config.batch_bytes_max = bytes;
         settings.config.page_bytes_max = bytes;
         settings.transport([Carrier::Tcp]).transport_adapter(|format, _| UdpTransport::open(format))
     });
-    scenario.await
+    run.await
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
+mod tests {
+    use paxos::sim::suite;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn documented_transport_passes_basic_suite() {
+        let addresses = [(); 4].map(|()| testkit::free_address().to_string());
+        let open = async |format, _| UdpTransport::open(format).await;
+        let report = suite::transport_adapter(addresses.each_ref().map(String::as_str), open).await;
+        assert!(!report.to_string().contains("removals"), "{report}");
+
+        let members = [1, 2].map(|id| Member {
+            addresses: vec![testkit::free_address().to_string()],
+            ..Member::new(ReplicaId::new(id))
+        });
+        let make = async |replica| {
+            let format = Format {
+                cluster: ClusterId::new(7),
+                group: GroupId::default(),
+                replica,
+                membership: Membership::majority(members.to_vec()).unwrap(),
+            };
+            UdpTransport::open(format).await.unwrap()
+        };
+        // This transport sends nothing unless polled, and the suite does not poll a silenced end.
+        suite::half_open(make, |_| {}).await;
+    }
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use adapter_kit::measure;
 use axum::serve::ListenerExt as _;
 use paxos::bench::{Load, Report};
 use paxos::quic::Carrier;
@@ -10,7 +11,6 @@ use tokio::net::TcpListener;
 
 use crate::Counter;
 use crate::carrier::WebSockets;
-use crate::measure::measure;
 
 pub(crate) async fn compare(loads: &[Load]) -> Result<Report, Box<dyn Error>> {
     let quic = measure::<Counter>(loads, async |settings, _| Ok(settings)).await?;

@@ -1,15 +1,13 @@
 //! A carrier over WebSocket, which accepts its connections on a route of an axum service.
 //!
-//! It needs only `Names` of this example. The library's mutual TLS runs inside each connection, so
+//! It also needs [`Names`]. The library's mutual TLS runs inside each connection, so
 //! the route has no authentication of its own, and a proxy cannot read what it forwards.
-
-#[path = "../carrier_names.rs"]
-mod names;
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use adapter_kit::Names;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -27,8 +25,6 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
-
-use self::names::Names;
 
 const PATH: &str = "/paxos";
 /// The most connections that wait for the node to accept them. Further ones get 503.

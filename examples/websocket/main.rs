@@ -22,8 +22,6 @@
 
 mod bench;
 mod carrier;
-#[path = "../adapter_scenario/measure.rs"]
-mod measure;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -151,9 +149,6 @@ async fn print(command: impl Future<Output = Result<String, Box<dyn Error>>>) ->
     }
 }
 
-#[cfg(test)]
-#[path = "../adapter_scenario/mod.rs"]
-mod adapter_scenario;
 #[cfg(test)]
 mod nginx_tests;
 #[cfg(test)]

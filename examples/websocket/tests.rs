@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use adapter_kit::scenario;
 use futures::future::try_join_all;
 use futures::{SinkExt as _, StreamExt as _};
 use paxos::bench::Load;
@@ -16,7 +17,6 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use crate::adapter_scenario;
 use crate::bench::{compare, serve_route};
 use crate::carrier::{
     MESSAGE_BYTES_MAX, PING_INTERVAL, SILENCE_MAX, WebSockets, byte_stream, limits,
@@ -50,7 +50,7 @@ async fn carrier_passes_the_suite() {
 async fn carrier_passes_the_shared_scenario() {
     let (addresses, carriers) = servers().await;
     let scenario =
-        adapter_scenario::run(addresses, |node, settings| settings.carrier(carriers[node].clone()));
+        scenario::run(addresses, |node, settings| settings.carrier(carriers[node].clone()));
     Box::pin(scenario).await.unwrap();
 }
 

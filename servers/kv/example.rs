@@ -1,6 +1,10 @@
 //! The program `kv` as an example, for `cargo run -p kv-server --example kv`.
 
-#[path = "main.rs"]
-mod program;
+use std::process::ExitCode;
 
-use program::main;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    kv_server::main()
+}

@@ -11,6 +11,6 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-pub(crate) fn main() -> ExitCode {
+fn main() -> ExitCode {
     kv_server::main()
 }

@@ -6,13 +6,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
-// A dependency on its package would also compile the fuzzer's runtime.
-#[path = "../../verify/fuzz/src/lib.rs"]
-pub mod fuzz;
-
 mod cbor;
 mod replay;
 mod seeds;
-
-// The fuzz targets import the parsers from the crate root.
-use crate::fuzz::{kafka, limits, records, resp, targets};

@@ -5,9 +5,8 @@ use std::fs;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
+use fuzz_targets::Target;
 use paxos_core::sim::Rng;
-
-use crate::targets::{self, Target};
 
 /// Keeps each corpus small enough to review.
 const CORPUS_BYTES_MAX: u64 = 24 << 10;
@@ -49,7 +48,7 @@ fn is_wanted(name: &str) -> bool {
 #[test]
 fn every_input_of_every_corpus_passes() {
     let mut ran = 0;
-    for (target_name, target) in targets::ALL {
+    for (target_name, target) in fuzz_targets::ALL {
         for (name, input) in corpus(target_name) {
             if is_wanted(&name) {
                 run(target, &name, &input);
@@ -63,7 +62,7 @@ fn every_input_of_every_corpus_passes() {
 /// A cheap substitute for fuzzing.
 #[test]
 fn every_mutated_input_passes() {
-    for (target_name, target) in targets::ALL {
+    for (target_name, target) in fuzz_targets::ALL {
         let inputs = corpus(target_name);
         let changes = match target_name {
             // These targets run a simulation or a log recovery per input, so they get fewer
@@ -102,7 +101,7 @@ fn changed(input: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
 /// A target missing from any of the three lists would silently not run there.
 #[test]
 fn targets_binaries_and_corpora_are_the_same() {
-    let known: BTreeSet<_> = targets::ALL.iter().map(|(name, _)| (*name).to_owned()).collect();
+    let known: BTreeSet<_> = fuzz_targets::ALL.iter().map(|(name, _)| (*name).to_owned()).collect();
     assert_eq!(names(&fuzz_dir().join("corpus")), known, "a corpus for each target");
     let binaries = names(&fuzz_dir().join("fuzz_targets"));
     let expected: BTreeSet<_> = known.iter().map(|name| format!("{name}.rs")).collect();
@@ -113,13 +112,13 @@ fn targets_binaries_and_corpora_are_the_same() {
         let path = fuzz_dir().join("fuzz_targets").join(format!("{name}.rs"));
         let text = fs::read_to_string(path).expect("the file exists");
         assert!(text.contains(&format!("run(\"{name}\", data)")), "{name} runs its target");
-        assert!(targets::named(name).is_some(), "the target can be found by name");
+        assert!(fuzz_targets::named(name).is_some(), "the target can be found by name");
     }
 }
 
 #[test]
 fn corpora_are_small() {
-    for (target, _) in targets::ALL {
+    for (target, _) in fuzz_targets::ALL {
         let bytes: usize = corpus(target).iter().map(|(_, input)| input.len()).sum();
         assert!(bytes as u64 <= CORPUS_BYTES_MAX, "{target} has {bytes} bytes of inputs");
     }

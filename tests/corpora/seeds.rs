@@ -14,10 +14,9 @@ use paxos::service::fuzzing as control_message;
 use paxos_core::codec;
 use paxos_core::fuzzing::Seeds;
 use paxos_core::sim::Kind;
+use resp_wire::resp::Parser;
 
 use crate::replay::{corpus, fuzz_dir};
-use crate::resp::Parser;
-use crate::targets;
 
 /// Returns the protocol's messages and values from the golden file.
 fn core_codec() -> Seeds {
@@ -126,7 +125,7 @@ fn of(target: &str) -> Seeds {
 
 #[test]
 fn the_seeds_are_in_the_corpora() {
-    for (target, _) in targets::ALL {
+    for (target, _) in fuzz_targets::ALL {
         let dir = fuzz_dir().join("corpus").join(target);
         let seeds = of(target);
         if testkit::should_regenerate() {

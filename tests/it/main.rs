@@ -25,5 +25,3 @@ mod support;
 mod three_machines;
 mod traces;
 mod transports;
-#[path = "../../examples/udp_transport/transport.rs"]
-mod udp;

@@ -18,7 +18,6 @@ use paxos::{
 use tokio::runtime::{Builder, Handle};
 
 use crate::support::PATIENCE;
-use crate::udp::UdpTransport;
 
 const ONE: ReplicaId = ReplicaId::new(1);
 const TWO: ReplicaId = ReplicaId::new(2);
@@ -148,19 +147,6 @@ async fn tcp_transport_passes_suite() {
 #[ignore = "slow"]
 async fn plain_tcp_transport_passes_suite() {
     sockets(Carrier::TcpPlain).await;
-}
-
-#[tokio::test]
-async fn documented_transport_passes_basic_suite() {
-    let addresses = [(); 4].map(|()| testkit::free_address().to_string());
-    let open = async |format, _| UdpTransport::open(format).await;
-    let report = suite::transport_adapter(addresses.each_ref().map(String::as_str), open).await;
-    assert!(!report.to_string().contains("removals"), "{report}");
-
-    let pair = Sockets::new(Carrier::Quic);
-    let make = async |replica| UdpTransport::open(pair.format(replica)).await.unwrap();
-    // This transport sends nothing unless polled, and the suite does not poll a silenced end.
-    suite::half_open(make, |_| {}).await;
 }
 
 /// The bug injected into a transport.

@@ -29,7 +29,6 @@ mod layout;
 mod load;
 mod namespace;
 mod operator;
-mod preset;
 mod programs;
 mod report;
 mod shape;

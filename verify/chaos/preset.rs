@@ -1,15 +1,14 @@
 //! Maps the simulator's named partial partitions to the directed links that they cut.
 //!
-//! In every preset, some replica still reaches a majority in both directions. `benches/peers` also
-//! includes this file.
+//! In every preset, some replica still reaches a majority in both directions.
 
-use paxos::core::sim::{Preset, UnknownPreset};
+use paxos_core::sim::{Preset, UnknownPreset};
 
 /// A directed link, as the indexes of its endpoints.
-pub(crate) type Edge = (usize, usize);
+pub type Edge = (usize, usize);
 
 /// Applies a simulator preset to real processes.
-pub(crate) trait OnProcesses {
+pub trait OnProcesses {
     /// Returns whether the preset is defined for this cluster size.
     fn fits(self, nodes: usize) -> bool;
     /// Returns whether the leader loses its quorum.
@@ -74,7 +73,7 @@ impl OnProcesses for Preset {
 }
 
 /// Parses a preset name, or `all`.
-pub(crate) fn parse(name: &str) -> Result<Vec<Preset>, String> {
+pub fn parse(name: &str) -> Result<Vec<Preset>, String> {
     if name == "all" {
         return Ok(Preset::ALL.to_vec());
     }

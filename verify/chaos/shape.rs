@@ -1,8 +1,7 @@
 //! The shapes of random partitions, taken from the literature on partial partitions.
 
+use paxos_chaos::preset::Edge;
 use testkit::Rng;
-
-use crate::preset::Edge;
 
 /// The topology of a partition.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -281,7 +281,7 @@ impl Layer {
             Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, &["--tests"]) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
-            Self::Quic => of("paxos-transport-quic", both),
+            Self::Quic => of("paxos-transport-quic", &["--tests"]),
             Self::Store => {
                 Tests { seeds: STORE_SEEDS, ..of("shard-store", &["--test", "simulation"]) }
             }

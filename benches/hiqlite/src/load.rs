@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use bench_keys::Keys;
 use hiqlite::{Client, Param, Row};
 use serde_json::{Value, json};
 
-use crate::keys::Keys;
 use crate::{Error, Options, Request};
 
 /// The records that one statement adds to the initial state.

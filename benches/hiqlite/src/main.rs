@@ -1,9 +1,6 @@
 //! Runs the load of `bench --app record --state tables` on hiqlite. README.md lists what differs.
 
 mod cluster;
-#[path = "../../bench/keys.rs"]
-#[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
-mod keys;
 mod load;
 
 use std::num::{NonZeroU16, NonZeroU32};
@@ -11,6 +8,7 @@ use std::path::PathBuf;
 use std::process::exit;
 use std::time::Duration;
 
+use bench_keys::Keys;
 use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
 
@@ -43,7 +41,7 @@ struct Options {
     entries: NonZeroU32,
     /// The rows that the requests choose
     #[arg(long, value_enum, default_value = "sequential")]
-    keys: keys::Keys,
+    keys: Keys,
     /// Size of each row's text
     #[arg(long, value_name = "BYTES", default_value = "256")]
     payload: u16,

@@ -9,12 +9,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use paxos_benches::replicas::{Cluster, TRIM_EACH};
 
 use crate::figures::{Contender, compare};
-use cluster::{Cluster, TRIM_EACH};
 
-#[path = "../../core/cluster.rs"]
-mod cluster;
 mod omni;
 mod raft_rs;
 

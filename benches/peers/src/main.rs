@@ -11,19 +11,6 @@ mod hosts;
 mod load;
 mod partitions;
 
-#[path = "../../../servers/consistent-core/src/client.rs"]
-#[allow(dead_code, unreachable_pub, reason = "watches are not measured")]
-mod client;
-#[path = "../../bench/keys.rs"]
-#[allow(clippy::cast_sign_loss, reason = "ranks are positive")]
-mod keys;
-#[path = "../../../servers/consistent-core/src/messages.rs"]
-#[allow(dead_code, unreachable_pub, reason = "only some are sent")]
-mod messages;
-#[path = "../../../verify/chaos/preset.rs"]
-#[allow(dead_code, reason = "links that flap are not measured")]
-mod preset;
-
 /// Benchmarks this library against other consensus libraries and stores.
 #[derive(clap::Parser)]
 #[command(name = "peers", args_override_self = true)]

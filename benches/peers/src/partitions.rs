@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use paxos::core::sim::Preset;
+use paxos_chaos::preset::{Edge, OnProcesses};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::preset::{Edge, OnProcesses};
 
 pub(crate) mod etcd;
 pub(crate) mod openraft_links;

@@ -13,15 +13,15 @@ pub mod failure;
 pub mod glob;
 pub mod info;
 pub mod jobs;
-pub mod limits;
 pub mod listen;
 pub mod multi;
 mod read_ahead;
-pub mod resp;
 pub mod scan;
 pub mod script;
 pub mod server;
 pub mod session;
+
+pub use resp_wire::{limits, resp};
 
 /// The reply to a command that was not started, because the server is stopping.
 pub const STOPPING: &str = "BUSY the server is stopping";

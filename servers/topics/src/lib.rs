@@ -3,9 +3,9 @@
 mod api;
 pub mod broker;
 pub mod coordinator;
-pub mod kafka;
 pub mod metadata;
 pub mod partition;
-pub mod records;
 pub mod server;
 pub mod timeline;
+
+pub use kafka_wire::{kafka, records};

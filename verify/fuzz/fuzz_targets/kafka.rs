@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| paxos_fuzz::run("kafka", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::run("kafka", data));

@@ -1,16 +1,16 @@
 //! Sends requests over one gRPC connection, with concurrent calls multiplexed by HTTP/2.
 
+use bench_keys::Keys;
 use bytes::Bytes;
+use etcd_api::client::Client;
+use etcd_api::messages::{
+    self, PutRequest, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+};
 use futures::future::try_join_all;
 use paxos::bench::{Answer, Caller};
 use tonic::{Request, Status};
 
 use super::{Options, READ_KEYS, found};
-use crate::client::Client;
-use crate::keys::Keys;
-use crate::messages::{
-    self, PutRequest, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
-};
 
 /// The number of distinct keys without `--entries`.
 const KEYS: u64 = 10_000;

@@ -7,13 +7,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_api::client::Client;
+use paxos_chaos::preset::Edge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 use super::{Cluster, presets};
-use crate::client::Client;
-use crate::preset::Edge;
 
 /// A MAC address that no interface has.
 const NOBODY: &str = "02:00:00:00:00:01";

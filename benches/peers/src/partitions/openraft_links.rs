@@ -14,11 +14,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2};
+use paxos_chaos::preset::Edge;
 use tokio::runtime::Builder;
 
 use super::{Cluster, presets};
 use crate::hosts::openraft_nodes::{Empty, Log, Machine, Types};
-use crate::preset::Edge;
 
 type Node = Raft<Types, Machine>;
 type Failed = RPCError<Types>;

@@ -1,6 +1,6 @@
 //! The Redis protocol (RESP2 and RESP3): an incremental request parser and a reply encoder.
 //!
-//! docs/adr/servers.md explains why this is not a crate.
+//! docs/adr/servers.md explains why no existing crate is used.
 //!
 //! # Invariants
 //!

@@ -1,5 +1,11 @@
 //! Chooses the key of each request from its number, so that every run uses the same keys.
 
+#![allow(
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss,
+    reason = "ranks are small and positive"
+)]
+
 use std::f64::consts::LN_2;
 
 /// A prime above the largest `--entries`. Multiplying by it therefore permutes the keys.
@@ -7,7 +13,7 @@ const STRIDE: u64 = 2_654_435_761;
 
 /// The distribution of the keys.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-pub(crate) enum Keys {
+pub enum Keys {
     /// Each key in turn
     Sequential,
     /// At random, all equally often
@@ -18,7 +24,7 @@ pub(crate) enum Keys {
 
 impl Keys {
     /// Returns a key below `entries`, for the command at `position` in call `number`.
-    pub(crate) fn key(self, number: u64, position: usize, entries: u64) -> u64 {
+    pub fn key(self, number: u64, position: usize, entries: u64) -> u64 {
         let seed = hash(hash(number) ^ position as u64);
         match self {
             Self::Sequential => number % entries,
@@ -30,7 +36,7 @@ impl Keys {
 }
 
 /// One step of the generator `SplitMix64`.
-pub(crate) fn hash(number: u64) -> u64 {
+pub fn hash(number: u64) -> u64 {
     let bits = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -14,10 +14,10 @@ use paxos::quic::fuzzing as quic_wire;
 use paxos::service::fuzzing as control_message;
 
 /// A target, which takes arbitrary bytes.
-pub(crate) type Target = fn(&[u8]);
+pub type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
-pub(crate) const ALL: [(&str, Target); 12] = [
+pub const ALL: [(&str, Target); 12] = [
     ("cbor", cbor::run),
     ("client_frame", client_frame::run),
     ("control_message", control_message::run),
@@ -33,6 +33,12 @@ pub(crate) const ALL: [(&str, Target); 12] = [
 ];
 
 /// Returns the target called `name`.
-pub(crate) fn named(name: &str) -> Option<Target> {
+pub fn named(name: &str) -> Option<Target> {
     ALL.into_iter().find(|(other, _)| *other == name).map(|(_, target)| target)
+}
+
+/// Runs a target on `data`. Panics if the target fails or does not exist.
+pub fn run(name: &str, data: &[u8]) {
+    let target = named(name).unwrap_or_else(|| panic!("unknown fuzz target {name}"));
+    target(data);
 }

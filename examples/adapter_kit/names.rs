@@ -23,13 +23,13 @@ const NAMES_MAX: usize = 4096;
 type Lookup = BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>;
 
 /// The names that a carrier has dialled. Clones share them.
-#[derive(Clone)]
-pub(crate) struct Names {
+#[derive(Clone, Debug)]
+pub struct Names {
     known: Arc<Mutex<HashMap<String, Name>>>,
     look_up: fn(String) -> Lookup,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct Name {
     lookup: Shared<Lookup>,
     /// The last good answer before `lookup`.
@@ -44,7 +44,7 @@ impl Default for Names {
 
 impl Names {
     /// Resolves `HOST:PORT`. Cancel safe.
-    pub(crate) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }

@@ -1,7 +1,8 @@
 //! Three replicas on one thread, with messages passed by function call and logs in memory.
 //!
-//! Every replica applies each command individually. `benches/peers` and `benches/instructions.rs`
-//! also include this file.
+//! Every replica applies each command individually.
+
+#![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
 
 use std::hint::black_box;
 
@@ -21,9 +22,10 @@ use paxos::core::snapshot::{EffectiveMembership, ImageDigest, SnapshotMeta};
 use paxos::core::value::{Command, Value};
 
 /// Each replica trims its log after this many commands.
-pub(crate) const TRIM_EACH: u64 = 100_000;
+pub const TRIM_EACH: u64 = 100_000;
 
 /// A replica, its log and its state machine, which sums the first byte of each payload.
+#[derive(Debug)]
 struct Node {
     id: ReplicaId,
     replica: Replica,
@@ -84,7 +86,8 @@ fn snapshot(replica: &Replica, slot: Slot) -> SnapshotMeta {
 }
 
 /// Three replicas with an elected leader.
-pub(crate) struct Cluster {
+#[derive(Debug)]
+pub struct Cluster {
     nodes: Vec<Node>,
     leader: usize,
     now: Time,
@@ -93,12 +96,12 @@ pub(crate) struct Cluster {
     entered: Vec<Command>,
     /// Whether each message is encoded, and each receiver decodes its own copy of the bytes.
     /// Otherwise the replicas share the leader's batch.
-    pub(crate) uses_codec: bool,
+    pub uses_codec: bool,
 }
 
 impl Cluster {
     /// Creates a cluster and elects a leader.
-    pub(crate) fn elected() -> Self {
+    pub fn elected() -> Self {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let membership = Membership::voters_only(ids).unwrap();
         let node = |id: ReplicaId| {
@@ -135,14 +138,15 @@ impl Cluster {
     }
 
     /// Queues one command.
-    pub(crate) fn enter(&mut self, payload: Bytes) {
+    #[inline]
+    pub fn enter(&mut self, payload: Bytes) {
         self.request += 1;
         let request = RequestNumber::new(self.request);
         self.entered.push(Command::apply(ClientId::new(1), request, payload));
     }
 
     /// Commits the queued commands and applies them on all replicas.
-    pub(crate) fn drain(&mut self) {
+    pub fn drain(&mut self) {
         let room = Vec::with_capacity(self.entered.len());
         let batch = std::mem::replace(&mut self.entered, room);
         let leader = &mut self.nodes[self.leader];
@@ -152,7 +156,7 @@ impl Cluster {
     }
 
     /// Returns how many commands each replica has applied.
-    pub(crate) fn applied(&self) -> [u64; 3] {
+    pub fn applied(&self) -> [u64; 3] {
         [0, 1, 2].map(|at| self.nodes[at].applied)
     }
 

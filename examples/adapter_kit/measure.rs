@@ -10,7 +10,7 @@ const NODES: usize = 3;
 
 /// Runs the loads on a new cluster. `adapt` gets each node's settings and address, and may add a
 /// carrier, a transport or a storage.
-pub(crate) async fn measure<A: App<Command = u64> + Default>(
+pub async fn measure<A: App<Command = u64> + Default>(
     loads: &[Load],
     adapt: impl AsyncFn(Settings, &str) -> io::Result<Settings>,
 ) -> Result<Vec<Measurement>, Box<dyn Error>> {

@@ -3,9 +3,8 @@
 //! A decoded request must survive encoding, and an accepted batch must agree with its header.
 
 use bytes::{Buf, BufMut, Bytes};
-
-use crate::kafka::{assigned_partitions, decode_request, subscribed_topics};
-use crate::records::{self, HEADER_BYTES};
+use kafka_wire::kafka::{assigned_partitions, decode_request, subscribed_topics};
+use kafka_wire::records::{self, HEADER_BYTES};
 
 pub(super) fn run(data: &[u8]) {
     match data.split_first() {

@@ -111,6 +111,7 @@ impl Watching {
         let _sent = self.requests.send(WatchRequest { request_union: Some(union) });
     }
 
+    /// Asks for a new watch.
     pub fn create(&self, request: WatchCreateRequest) {
         self.ask(WatchRequestUnion::CreateRequest(request));
     }

@@ -1,9 +1,6 @@
 //! The scenario that every example adapter passes under `paxos::open`: found a cluster, write, wipe
 //! a node, remove one, back up and restore.
 
-#![allow(dead_code, reason = "each example uses a part")]
-#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
-
 use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
 use std::{error::Error, fs, io, path::Path, time::Duration};
@@ -31,7 +28,7 @@ impl paxos::App for Numbers {
 }
 
 /// Returns loopback addresses that are free for both TCP and UDP.
-pub(crate) fn free_addresses<const N: usize>() -> io::Result<[String; N]> {
+pub fn free_addresses<const N: usize>() -> io::Result<[String; N]> {
     let mut held = Vec::new();
     let mut addresses = Vec::new();
     while addresses.len() < N {
@@ -46,10 +43,7 @@ pub(crate) fn free_addresses<const N: usize>() -> io::Result<[String; N]> {
 }
 
 /// Runs the scenario. `adapt` adds the adapter to the settings of node `n`, at each of its starts.
-pub(crate) async fn run(
-    addresses: [String; 3],
-    adapt: impl Fn(usize, Settings) -> Settings,
-) -> Outcome {
+pub async fn run(addresses: [String; 3], adapt: impl Fn(usize, Settings) -> Settings) -> Outcome {
     let address = addresses[0].clone();
     let restore = async |file: &Path, settings: Settings| {
         paxos::service::restore(
@@ -63,7 +57,7 @@ pub(crate) async fn run(
 }
 
 /// Like [`run`], for a storage. `restore` gets the backup's file and the settings of node 0.
-pub(crate) async fn run_restoring(
+pub async fn run_restoring(
     addresses: [String; 3],
     adapt: impl Fn(usize, Settings) -> Settings,
     restore: impl AsyncFnOnce(&Path, Settings) -> Outcome,

@@ -1,13 +1,12 @@
-//! Fuzzes the Redis protocol parser in servers/resp-server/src/resp.rs.
+//! Fuzzes the Redis protocol parser in servers/resp-server/wire/src/resp.rs.
 //!
 //! However the stream is split, it must yield the same requests and the same error. An encoded
 //! request must parse back, and buffers must grow only in proportion to the bytes received.
 
 use bytes::Bytes;
 use paxos_core::fuzzing::Input;
-
-use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
-use crate::resp::{Parser, Protocol, ProtocolError, Reply, write_array_head};
+use resp_wire::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
+use resp_wire::resp::{Parser, Protocol, ProtocolError, Reply, write_array_head};
 
 type Requests = Vec<Vec<Bytes>>;
 

@@ -1,0 +1,3 @@
+//! The part of `chaos` that benches/peers uses too.
+
+pub mod preset;

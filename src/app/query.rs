@@ -20,9 +20,6 @@ use crate::types::codec::cbor::named::Named;
 use crate::types::codec::cbor::{self, inspect};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
-/// How a node of release 0.1.5 or earlier refuses the name. Its errors are only texts.
-const NAME_IS_UNREAD: &str = "bytes follow the end of the value";
-
 /// The warning of one replica. It is given once, because finding it costs more than the query.
 #[derive(Default)]
 pub(super) struct Warnings {
@@ -115,20 +112,17 @@ fn other_name<Q: Serialize + DeserializeOwned>(query: &Q, sent: &str) -> Option<
     Some(Problem::warning("query_name_differs", cause, remedy))
 }
 
-/// Returns the same query in a form that may meet a node's objection: without its name, or without
-/// fields that hold their defaults.
+/// Returns the same query in a form that may meet a node's objection: without fields that hold
+/// their defaults.
 pub(super) fn revise<Q: Serialize + DeserializeOwned>(
     bytes: &[u8],
     objection: &str,
 ) -> Option<Vec<u8>> {
     let (Item(value), Item(name)) = Item::split_first(bytes);
-    let revised = if objection.ends_with(NAME_IS_UNREAD) {
-        value.to_vec()
-    } else {
-        // After an unknown field, serde lists those that the node needs.
-        let objection = objection.split_once(", expected ").map_or(objection, |(start, _)| start);
-        [&compat::strip(inspect::schema::<Q>(), value, objection).ok()?[..], name].concat()
-    };
+    // After an unknown field, serde lists those that the node needs.
+    let objection = objection.split_once(", expected ").map_or(objection, |(start, _)| start);
+    let revised =
+        [&compat::strip(inspect::schema::<Q>(), value, objection).ok()?[..], name].concat();
     (revised.len() < bytes.len()).then_some(revised)
 }
 
@@ -191,30 +185,6 @@ mod tests {
         };
         let outcome = query_through(send, Plus { n: 3 }).now_or_never().expect("nothing waits");
         (outcome.ok(), requests.take())
-    }
-
-    /// The words of release 0.1.5.
-    fn refusal_of_the_name() -> CodecError {
-        let text = "this node's release cannot read the query: cannot decode `app::Plus`: 5 bytes \
-                    follow the end of the value";
-        CodecError(text.to_owned())
-    }
-
-    #[test]
-    fn client_repeats_a_query_without_its_name_for_a_node_of_0_1_5() {
-        let (answer, requests) = ask(|bytes| {
-            let query = cbor::decode::<Plus>(bytes, DEFAULT_NESTING_MAX);
-            cbor::encode(&query.ok().ok_or_else(refusal_of_the_name)?.answer(&4))
-        });
-        assert_eq!(answer, Some(7));
-        assert_eq!(requests, [NAMED, UNNAMED]);
-    }
-
-    #[test]
-    fn client_gives_up_if_the_query_without_its_name_is_refused_too() {
-        let (answer, requests) = ask(|_| Err(refusal_of_the_name()));
-        assert_eq!(answer, None);
-        assert_eq!(requests, [NAMED, UNNAMED]);
     }
 
     #[test]

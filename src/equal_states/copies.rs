@@ -8,7 +8,7 @@
 //! - Time and silence are never evidence.
 //! - This file imports only the rules of audits, because verify/model/audits compiles it too.
 
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::audit::Past;
@@ -43,26 +43,6 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Takes the place of the claim of release 0.1.7, which sends none.
-    pub(crate) fn assumed() -> Self {
-        Self {
-            basis: Basis::Confirmed,
-            past: Past::default(),
-            is_in_doubt: false,
-            is_unverified: false,
-            is_unchecked: false,
-            is_chosen: false,
-            digest: None,
-        }
-    }
-
-    /// Returns what this replica can tell about such a peer: whether it shared the last confirmation.
-    pub(crate) fn infer(&self, peer: ReplicaId) -> Self {
-        let has_shared = self.past.slot_of(peer) == self.past.latest();
-        let basis = if has_shared { Basis::Confirmed } else { Basis::Replay };
-        Self { basis, past: self.past.clone(), ..Self::assumed() }
-    }
-
     /// Returns the slot of the last confirmation that a copy must not undo, or zero.
     pub(crate) fn confirmed_at(&self) -> Slot {
         if self.basis == Basis::Confirmed { Slot::new(self.past.latest()) } else { Slot::ZERO }

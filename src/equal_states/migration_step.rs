@@ -100,8 +100,6 @@ pub(crate) struct Peer {
     pub(crate) is_heard: bool,
     /// Whether it has a link, and so will soon announce its build.
     pub(crate) is_linked: bool,
-    /// Whether its release compares results.
-    pub(crate) compares: bool,
 }
 
 /// A question or an answer about the results of a migration's function.
@@ -134,8 +132,8 @@ impl ScheduledStep {
             return self.decide_under(self.step.build, peers);
         };
 
-        let compares = |peer: &Peer| peer.compares && peer.build != Some(Build::NONE);
-        if !peers.iter().all(|peer| peer.build.is_none() || compares(peer)) {
+        // A release without migrations has no results to compare.
+        if peers.iter().any(|peer| peer.build == Some(Build::NONE)) {
             return self.pause_if(self.converts_writes, peers, Decision::WaitForRollout(other.id));
         }
         if let Some(unknown) = peers.iter().find(|peer| peer.build.is_none()) {
@@ -263,7 +261,7 @@ mod tests {
     }
 
     fn peer(build: Option<Build>, is_heard: bool) -> Peer {
-        Peer { id: ID, build, is_heard, is_linked: is_heard, compares: true }
+        Peer { id: ID, build, is_heard, is_linked: is_heard }
     }
 
     #[test]
@@ -275,7 +273,7 @@ mod tests {
         assert_eq!(decide(FIXED, true, None), Decision::Pause);
         assert_eq!(decide(Build::NONE, false, Some(OWN)), Decision::Pause);
         assert_eq!(decide(OWN, false, None), Decision::WaitForReturn(ID));
-        assert_eq!(decide(Build::NONE, true, None), Decision::WaitForReturn(ID), "it may be 0.1.5");
+        assert_eq!(decide(Build::NONE, true, None), Decision::WaitForReturn(ID));
     }
 
     #[test]
@@ -303,9 +301,7 @@ mod tests {
         let builds = [Build::NONE, OWN, FIXED, on_arm, fixed_on_arm].map(Some);
         let mut all = Vec::new();
         for build in builds.into_iter().chain([None]) {
-            for known in [false, true].map(|is_heard| peer(build, is_heard)) {
-                all.extend([known, Peer { compares: false, ..known }]);
-            }
+            all.extend([false, true].map(|is_heard| peer(build, is_heard)));
         }
         let pairs = all.iter().flat_map(|first| all.iter().map(|second| [*first, *second]));
 
@@ -314,7 +310,7 @@ mod tests {
             let has = |build| peers.iter().any(|peer| peer.build == Some(build));
             let is_mixed = has(Build::NONE) || has(FIXED) || has(on_arm) && has(fixed_on_arm);
             let are_known = peers.iter().all(|peer| peer.build.is_some() && peer.is_heard);
-            let can_compare = !has(Build::NONE) && peers.iter().all(|peer| peer.compares);
+            let can_compare = !has(Build::NONE);
 
             match wanted.decide(&peers, None) {
                 Decision::Advance(build) => {

@@ -113,10 +113,8 @@ pub fn seeds() -> Seeds {
         requests_max: 64,
         replica: ReplicaId::new(2),
         leader: Some(ReplicaId::new(3)),
-        can_close: false,
         can_route: false,
-        has_versions: false,
-        has_patience: false,
+        is_outdated: true,
     };
 
     let words = Rejection::Answer("no such key".into());

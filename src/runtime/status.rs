@@ -354,9 +354,6 @@ pub(crate) struct Published {
     pub(crate) comparison: ComparisonStatus,
     /// The level that each peer announced.
     pub(crate) levels: Vec<(ReplicaId, Option<Level>)>,
-    /// Whether a peer has announced a release that ignores founding entries.
-    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
-    pub(crate) has_peer_without_founding: bool,
     pub(crate) mismatches: Vec<(ReplicaId, Mismatch)>,
     pub(crate) clock: ClockStatus,
     pub(crate) membership: Membership,
@@ -385,7 +382,6 @@ impl Published {
             snapshots: SnapshotStatus::default(),
             comparison: ComparisonStatus::default(),
             levels: replica.peers().iter().map(|peer| (*peer, None)).collect(),
-            has_peer_without_founding: false,
             mismatches: Vec::new(),
             clock: ClockStatus::default(),
             core: replica.counters(),

@@ -102,8 +102,7 @@ impl HostBuilder {
     }
 
     /// Like [`HostBuilder::open`], for a caller that has checked the settings. Links open only when
-    /// group 0 has restored its state: earlier ones would use its first members, and peers would
-    /// take its silence for an old release that compares no histories.
+    /// group 0 has restored its state, because earlier ones would use its first members.
     pub(crate) async fn open_checked(
         self,
         storage: Box<dyn Storage>,

@@ -47,10 +47,8 @@ const WELCOME: Welcome = Welcome {
     requests_max: 2,
     replica: ReplicaId::new(2),
     leader: Some(ReplicaId::new(1)),
-    can_close: false,
     can_route: false,
-    has_versions: false,
-    has_patience: false,
+    is_outdated: false,
 };
 
 fn request(number: u64, payload: &'static [u8]) -> Request {
@@ -171,7 +169,7 @@ fn c3_outside_a_session_only_calls_without_effect_are_retried() {
     let sent = client.sent();
     assert_eq!(sent.len(), 2, "limited by the node's requests_max");
     assert_eq!(sent[0].timeout, Duration::from_secs(5), "a command has all its time");
-    assert_eq!(sent[1].timeout, Duration::from_secs(2), "a read can be asked elsewhere");
+    assert_eq!(sent[1].patience, Some(Duration::from_secs(2)), "a read can be asked elsewhere");
 
     client.calls.end();
     assert_eq!(lost.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
@@ -283,6 +281,20 @@ fn client_detects_protocol_violations() {
     assert_eq!(client.receive(&answer(9, Ok(b""))), Err(ProtocolError::Number(9)));
 }
 
+#[test]
+fn node_of_a_release_before_0_1_8_is_refused_with_both_ways_to_upgrade() {
+    let mut client = Harness::new();
+    let _command = client.command();
+    client.calls.begin(HELLO);
+
+    let outdated = Frame::Welcome(Welcome { is_outdated: true, ..WELCOME });
+    let refusal = client.receive(&outdated).unwrap_err().to_string();
+    for part in ["replica 2", "one node at a time", "stop the whole cluster"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    assert!(client.sent().is_empty());
+}
+
 /// A request that a stopping node did not accept was not proposed, so it must not end as unknown.
 #[test]
 fn requests_not_accepted_before_goodbye_are_retried() {
@@ -335,8 +347,8 @@ impl Harness {
     fn named(&mut self) -> (u64, SessionRequest) {
         let sent = self.sent();
         match sent.as_slice() {
-            [Request { number, operation: Operation::Command(Some(name), _), timeout, .. }] => {
-                assert_eq!(*timeout, Duration::from_secs(2), "another node can be asked");
+            [Request { number, operation: Operation::Command(Some(name), _), patience, .. }] => {
+                assert_eq!(*patience, Some(Duration::from_secs(2)), "another node can be asked");
                 (*number, *name)
             }
             other => panic!("one command: {other:?}"),

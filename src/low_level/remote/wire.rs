@@ -13,6 +13,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 
 use crate::runtime::wire::payload::Payload;
+use crate::runtime::wire::{OUTDATED, UPGRADE_STEPS};
 use crate::types::error::{ClientError, Incompatibility, Rejection, Uncertainty};
 use crate::types::request::{Consistency, SessionRequest};
 
@@ -67,7 +68,6 @@ pub(crate) struct Hello {
 
 /// The node's answer to [`Hello`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[expect(clippy::struct_excessive_bools, reason = "one for each feature bit")]
 pub(crate) struct Welcome {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
@@ -79,14 +79,11 @@ pub(crate) struct Welcome {
     pub(crate) replica: ReplicaId,
     /// The leader, if the node knows one.
     pub(crate) leader: Option<ReplicaId>,
-    /// Whether the node accepts [`Operation::Close`]. An older node would close the link instead.
-    pub(crate) can_close: bool,
-    /// Whether the node accepts requests that name a group.
+    /// Whether the node accepts requests that name a group, and those that
+    /// [are versioned](Operation::is_versioned).
     pub(crate) can_route: bool,
-    /// Whether the node accepts the operations that [are versioned](Operation::is_versioned).
-    pub(crate) has_versions: bool,
-    /// Whether the node accepts a [`Request::patience`].
-    pub(crate) has_patience: bool,
+    /// Whether the node runs a release before 0.1.8, which accepts no [`Request::patience`].
+    pub(crate) is_outdated: bool,
 }
 
 /// Orders the states of a group, also across its forced recoveries, which may reuse slots.
@@ -192,6 +189,8 @@ pub(crate) enum ProtocolError {
     Version(u16),
     #[error("this node belongs to another cluster or group")]
     WrongCluster,
+    #[error("{0} {OUTDATED}; {UPGRADE_STEPS}")]
+    Outdated(ReplicaId),
     #[error("unexpected kind of frame")]
     UnexpectedFrame,
     /// A request reuses the number of an unanswered one, or an answer has no matching request.
@@ -211,11 +210,9 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
         }
         Frame::Welcome(welcome) => {
             let Welcome { cluster, group, frame_max, requests_max, replica, leader, .. } = *welcome;
-            let close = if welcome.can_close { FEATURE_CLOSE } else { 0 };
-            let route = if welcome.can_route { FEATURE_ROUTE } else { 0 };
-            let versions = if welcome.has_versions { FEATURE_VERSIONS } else { 0 };
-            let patience = if welcome.has_patience { FEATURE_PATIENCE } else { 0 };
-            let features = close | route | versions | patience;
+            let route = if welcome.can_route { FEATURE_ROUTE | FEATURE_VERSIONS } else { 0 };
+            let features =
+                route | if welcome.is_outdated { 0 } else { FEATURE_CLOSE | FEATURE_PATIENCE };
             put_greeting(out, 2, replica.number(), frame_max, features, cluster, group);
             out.put_u32_le(requests_max);
             out.put_u16_le(u16::from(leader.is_some()));
@@ -354,7 +351,6 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(
             Rejection::Unreachable
             | Rejection::ReservedSessionId
-            | Rejection::CloseUnsupported
             | Rejection::NotLocal
             | Rejection::Token(_)
             | Rejection::ClusterReplaced,
@@ -493,9 +489,6 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let replica = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let frame_max = u32::from_le_bytes(take(rest)?);
     let features = u32::from_le_bytes(take(rest)?);
-    let can_close = features & FEATURE_CLOSE != 0;
-    let can_route = features & FEATURE_ROUTE != 0;
-    let has_versions = features & FEATURE_VERSIONS != 0;
     let cluster = ClusterId::new(u128::from_le_bytes(take(rest)?));
     let group = GroupId::new(u64::from_le_bytes(take(rest)?));
     if kind == 1 {
@@ -514,10 +507,8 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
         requests_max,
         replica,
         leader,
-        can_close,
-        can_route,
-        has_versions,
-        has_patience: features & FEATURE_PATIENCE != 0,
+        can_route: features & FEATURE_ROUTE != 0,
+        is_outdated: features & FEATURE_PATIENCE == 0,
     };
     Ok(Frame::Welcome(welcome))
 }

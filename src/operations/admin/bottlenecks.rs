@@ -9,7 +9,8 @@ use crate::runtime::status::{Published, Slowness};
 
 /// The problems that a host's main group reports for all of its groups.
 #[cfg(feature = "service")]
-pub(crate) const HOST_WIDE: [&str; 3] = ["slow_network", "slow_disk", "link_refused"];
+pub(crate) const HOST_WIDE: [&str; 4] =
+    ["slow_network", "slow_disk", "link_refused", "outdated_peer"];
 
 /// With so many committed slots left to apply, the state machine is what limits the rate.
 const APPLY_BACKLOG_SLOTS: u64 = 4;

@@ -95,7 +95,7 @@ pub struct SurveyedMember {
     pub is_voting: bool,
     /// Whether it is the reporting node, or exchanges heartbeats with that.
     pub is_connected: bool,
-    /// Whether it answered, but runs a release that has no [`NodeReport`].
+    /// Always false. The `paxosctl` of release 0.1.8 requires the field.
     pub is_earlier_release: bool,
     /// The reason why it did not answer.
     pub silence: Option<String>,
@@ -140,12 +140,9 @@ pub struct Absence {
 }
 
 impl SurveyedMember {
-    /// Returns whether it serves. A member that has sent no report is judged by its heartbeats.
+    /// Returns whether it has reported that it serves.
     pub fn is_ready(&self) -> bool {
-        match &self.report {
-            Some(report) => report.health.ready,
-            None => self.is_earlier_release && self.is_connected,
-        }
+        self.report.as_ref().is_some_and(|report| report.health.ready)
     }
 }
 

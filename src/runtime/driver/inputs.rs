@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::equal_states::audit::AuditFrame;
 use crate::runtime::driver::env::packet;
+use crate::runtime::driver::links::upgrade;
 use crate::runtime::driver::{Approvals, Comparisons, Driver, Leadership, Stage};
 use crate::runtime::mailbox::{AuditEvent, Control, SlotDigest, Source, WorkerEvent};
 use crate::runtime::pipeline::queue::{Forwarded, Request};
@@ -183,6 +184,7 @@ impl Driver {
         let mut events = core::mem::take(&mut self.intake.events);
         for event in events.drain(..) {
             match event {
+                TransportEvent::Frame { from, .. } if self.links.is_refused(from) => {}
                 TransportEvent::Frame { from, channel, bytes } => match channel {
                     Channel::Core => self.on_core_frame(from, &bytes, now),
                     Channel::Host if self.hosting.on_switch_frame(&self.replica, from, &bytes) => {}
@@ -233,7 +235,7 @@ impl Driver {
                 self.env.shared.meters.dropped_no_room.add(1);
             }
             // The core fetches again, from another peer if there is one.
-            Ok(ref message) if self.history.distrusts_message(&self.links, from, message) => {}
+            Ok(ref message) if self.history.distrusts_message(from, message) => {}
             Ok(ref message) => {
                 if let Body::Heartbeat(heartbeat) = &message.body {
                     self.progress.on_heartbeat(from, heartbeat);
@@ -356,9 +358,14 @@ impl Driver {
     }
 
     fn on_announced(&mut self, from: ReplicaId, features: u64, known: Level, asks: bool) {
+        if upgrade::is_outdated(features) {
+            self.links.refuse_outdated(&self.env, from);
+            return self.on_link_lost(from);
+        }
+
         self.links.record_announcement(&self.env, from, features, known, asks);
         Approvals::send_lineage(&self.env, &mut self.links, from);
-        self.links.send_config(&self.env, from, features);
+        self.links.send_config(&self.env, from);
         self.clocks.begin_readings(&self.env, &self.replica, &mut self.links, from);
         Comparisons::note_unaudited_peer(deps!(self, comparisons), from);
     }

@@ -302,7 +302,7 @@ impl Driver {
             self.tend_ascent(now);
         }
         self.snapshots.tend_snapshots(deps!(self, snapshots), now);
-        self.links.retry_announcements(&self.env, |peer| self.hosting.is_host(peer), now);
+        self.links.retry_announcements(&self.env, now);
         if self.scheduler.has_schedule() {
             self.tend_scheduler(now);
         }

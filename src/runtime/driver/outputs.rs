@@ -7,7 +7,6 @@ use paxos_core::trace::Event;
 use paxos_core::value::Value;
 
 use crate::runtime::driver::Driver;
-use crate::runtime::driver::links::upgrade::FOUNDING;
 use crate::runtime::driver::requests::Proposing;
 use crate::runtime::mailbox::Values;
 use crate::runtime::status::{self, Progress, log_repair};
@@ -215,10 +214,7 @@ impl Driver {
             published.comparison =
                 self.comparisons.comparison_status(self.history.lowest_conflict(&self.replica));
             let peers = self.replica.peers();
-            let releases = self.links.releases();
-            published.levels = releases.levels(peers);
-            published.has_peer_without_founding =
-                peers.iter().any(|peer| releases.omits(*peer, FOUNDING));
+            published.levels = self.links.releases().levels(peers);
             published.mismatches = self.links.peer_configs().mismatches(peers);
 
             if published.membership != *self.replica.membership() {

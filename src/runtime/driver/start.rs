@@ -174,6 +174,6 @@ impl Driver {
         from: paxos_core::ids::ReplicaId,
         message: &paxos_core::message::Message,
     ) -> bool {
-        self.history.distrusts_message(&self.links, from, message)
+        self.history.distrusts_message(from, message)
     }
 }

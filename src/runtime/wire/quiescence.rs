@@ -88,7 +88,7 @@ pub(crate) struct Agreement {
 
 impl Agreement {
     /// Returns whether the peer is known to be a host of many groups.
-    pub(crate) fn is_host(&self) -> bool {
+    fn is_host(&self) -> bool {
         !self.reach.is_plain_node
     }
 

@@ -21,24 +21,17 @@ use crate::service::groups::Groups;
 /// How often a host checks whether its replicas have started, before it answers.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// The groups that can vote on each host that answered. `None` stands for a host of a release that
-/// does not list them.
-pub(super) struct Census(pub(super) BTreeMap<ReplicaId, Option<BTreeSet<GroupId>>>);
+/// The groups that can vote on each host that answered.
+pub(super) struct Census(pub(super) BTreeMap<ReplicaId, BTreeSet<GroupId>>);
 
 impl Census {
     pub(super) fn is_up(&self, host: ReplicaId) -> bool {
         self.0.contains_key(&host)
     }
 
-    /// Returns whether a host's replica can vote. On an earlier release, it is assumed to.
+    /// Returns whether a host's replica can vote.
     pub(super) fn runs(&self, host: ReplicaId, group: GroupId) -> bool {
-        let Some(groups) = self.0.get(&host) else { return false };
-        groups.as_ref().is_none_or(|groups| groups.contains(&group))
-    }
-
-    /// Returns the hosts that run an earlier release.
-    pub(super) fn outdated_hosts(&self) -> Vec<ReplicaId> {
-        self.0.iter().filter(|(_, groups)| groups.is_none()).map(|(host, _)| *host).collect()
+        self.0.get(&host).is_some_and(|groups| groups.contains(&group))
     }
 }
 
@@ -65,8 +58,8 @@ impl Groups {
 
         let ask = |host| async move {
             match calls::call(switch, host, calls::CENSUS, request.clone(), limit).await {
-                Ok(reply) => Some((host, Some(decode(&reply)?))),
-                Err(CallError::NotServed(_)) => Some((host, None)),
+                Ok(reply) => Some((host, decode(&reply)?)),
+                Err(CallError::NotServed(_)) => Some((host, BTreeSet::new())),
                 Err(_) => None,
             }
         };

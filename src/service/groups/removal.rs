@@ -56,12 +56,6 @@ impl HostChange<'_> {
         is_removed || stays(self.hosts, id) && !stays(self.next, id)
     }
 
-    /// Returns whether this change makes an observer await promotion.
-    fn promotes(&self, id: ReplicaId) -> bool {
-        let is_joining = |hosts: &Membership| hosts.joining().iter().any(|new| new.id == id);
-        self.hosts.contains(id) && !is_joining(self.hosts) && is_joining(self.next)
-    }
-
     /// Requires a live quorum without the dropped hosts in each of their groups, now and at every
     /// step of a move. A host that is down does not count, because it may never return.
     fn check_quorums(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
@@ -134,22 +128,6 @@ impl HostChange<'_> {
             numbers(&Vec::from_iter(unusable))
         )))
     }
-
-    /// Refuses to promote a host with replicas while an earlier release runs, which would report it
-    /// to the catalog as removed.
-    fn check_promotion(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
-        let outdated = census.outdated_hosts();
-        let mut targets = catalog.entries().flat_map(|(_, entry)| &entry.target);
-
-        match targets.find(|id| self.promotes(**id)) {
-            Some(host) if !outdated.is_empty() => Err(GroupError::Refused(format!(
-                "an earlier release would delete the replicas of {host} during its promotion; \
-                 nothing has changed. Use `paxosctl set`, or first upgrade these hosts: {}",
-                numbers(&outdated)
-            ))),
-            Some(_) | None => Ok(()),
-        }
-    }
 }
 
 impl Groups {
@@ -197,7 +175,7 @@ impl Groups {
         }
 
         let change = HostChange { hosts, next };
-        if !hosts.members().any(|host| change.drops(host.id) || change.promotes(host.id)) {
+        if !hosts.members().any(|host| change.drops(host.id)) {
             return Ok(());
         }
 
@@ -227,8 +205,7 @@ impl Groups {
 
         let catalog = self.catalog();
         change.check_quorums(&catalog, &census)?;
-        change.check_replicas(&catalog, &census)?;
-        change.check_promotion(&catalog, &census)
+        change.check_replicas(&catalog, &census)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::service::control::stream::LinkStream;
 use crate::service::control::{exchange, network};
 use crate::service::directory::credentials;
 use crate::service::error::{OperationError, ServiceError};
-use crate::service::protocol::message::{self, Response, is_unknown_request};
+use crate::service::protocol::message::{self, Response};
 use crate::service::routing::connector::check_names;
 use crate::settings::Settings;
 
@@ -53,7 +53,7 @@ impl RemoteAdmin {
     ///
     /// [`OperationError::Unavailable`] if the node cannot be reached, and
     /// [`OperationError::Refused`] if it has other credentials or names than the settings, does not
-    /// allow the request, or runs release 0.1.4 or earlier.
+    /// allow the request, or runs a release before 0.1.8.
     pub async fn send(
         &self,
         address: &str,
@@ -85,10 +85,6 @@ impl RemoteAdmin {
             Ok((Response::Accepted, link)) => {
                 Ok(RemoteAnswers(BufReader::new(LinkStream(link)), self.home.clone()))
             }
-            Err(error) if is_unknown_request(&error) => Err(OperationError::Refused(
-                "it runs release 0.1.4 or earlier, which paxosctl reaches only from its own machine"
-                    .to_owned(),
-            )),
             other => Err(exchange::failure(other)),
         }
     }

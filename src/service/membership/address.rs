@@ -18,7 +18,7 @@ use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::{Members, forward};
 use crate::service::protocol::addresses::{Spelling, has_address};
 use crate::service::protocol::description::View;
-use crate::service::protocol::message::{self, Request};
+use crate::service::protocol::message::Request;
 use crate::service::state::State;
 use crate::settings::Settings;
 
@@ -137,10 +137,10 @@ async fn attempt(
         // Behind NAT, only others may be able to reach this node.
         Location::Unknown => {
             return match ask_members(members, &view, recorded).await {
-                Err(error) if !message::is_unknown_request(&error) => {
+                Ok(()) => Ok(Some(recorded.clone())),
+                Err(error) => {
                     Err(format!("the cluster knows this node as {recorded}, but {error}"))
                 }
-                Ok(()) | Err(_) => Ok(Some(recorded.clone())),
             };
         }
     };
@@ -159,14 +159,8 @@ pub(super) async fn move_to(
     own: &Member,
     address: &str,
 ) -> Result<(), OperationError> {
-    let state = &members.state;
     match ask_members(members, view, address).await {
         Ok(()) if view.is_leader() => record(node, view, own, address).await,
-        Err(error)
-            if message::is_unknown_request(&error) && is_own_address(state, address).await =>
-        {
-            forward::reconfigure(state, address_change(own, address)).await.map(drop)
-        }
         outcome => outcome,
     }
 }

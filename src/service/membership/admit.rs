@@ -5,6 +5,7 @@ use core::time::Duration;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
 
+use crate::runtime::wire::{OUTDATED, UPGRADE_STEPS};
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
@@ -34,6 +35,9 @@ pub(crate) async fn admit(
 
     // Without this, a node with a wrong address in its settings could displace a healthy member.
     match exchange::describe(&state.endpoint, address, None).await {
+        Ok(description) if description.paths().is_none() => {
+            return Err(OperationError::Refused(format!("{address} {OUTDATED}; {UPGRADE_STEPS}")));
+        }
         Ok(description) if description.key == key && description.view().is_none() => {}
         Ok(_) => return unavailable(format!("{address} leads to another node")),
         Err(reason) => return unavailable(format!("the leader cannot reach {address}: {reason}")),

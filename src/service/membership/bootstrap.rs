@@ -7,6 +7,7 @@ use paxos_core::ids::{ClusterId, Epoch};
 use paxos_core::port::Format;
 use tokio::time::sleep;
 
+use crate::runtime::wire::{OUTDATED, UPGRADE_STEPS};
 use crate::service::control::{exchange, peers};
 use crate::service::error::ServiceError;
 use crate::service::membership::plan::{Planner, Step};
@@ -40,7 +41,8 @@ pub(crate) async fn find_cluster(
             continue;
         }
 
-        let reason = match planner.step(&round) {
+        let step = refuse_outdated(&round).map_or_else(|| planner.step(&round), Step::Wait);
+        let reason = match step {
             Step::Probe => continue,
             Step::Delay => {
                 state.phase.send_replace(Phase::Waiting(Waiting::new(
@@ -60,15 +62,6 @@ pub(crate) async fn find_cluster(
                 return Err(ServiceError::Codec { holder, found, configured: state.codec });
             }
             Step::Wait(reason) => explain_wait(reason, unlisted_founder),
-            Step::Join { leader, .. }
-                if as_observer
-                    && round[&leader].as_ref().is_ok_and(|node| node.profile.is_none()) =>
-            {
-                let text = format!(
-                    "the leader at {leader} runs a release that cannot add an observer; upgrade it"
-                );
-                Waiting::new("not_added", text)
-            }
             Step::Join { leader, address } => {
                 let request = Request::Join { address, key: state.key, as_observer };
                 let call =
@@ -89,6 +82,14 @@ pub(crate) async fn find_cluster(
         state.phase.send_replace(Phase::Waiting(reason));
         sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Returns why to wait if a node of a release before 0.1.8 has answered. Leaving it out of the round
+/// instead could hide a cluster that exists.
+fn refuse_outdated(round: &Round) -> Option<Waiting> {
+    let (address, _) =
+        round.iter().find(|(_, probe)| probe.as_ref().is_ok_and(|node| node.paths().is_none()))?;
+    Some(Waiting::new("outdated_peer", format!("{address} {OUTDATED}; {UPGRADE_STEPS}")))
 }
 
 /// Resolves the peers for the next round. Returns the restored node that this one must join, if the

@@ -20,7 +20,6 @@ use paxos_transport_quic::{Carrier, LinkPath};
 use tokio::time::sleep;
 
 use crate::base::problem::Problem;
-use crate::operations::admin::NodeReport;
 use crate::service::blocking::blocking;
 use crate::service::control::exchange;
 use crate::service::control::links::PeerLinks;
@@ -37,18 +36,6 @@ const REMEDY: &str = "keep both transports open, and restart each node that lack
     want, once all are ready. If all have it and the warning stays, check that transport and the \
     firewall, or switch back, as docs/transports.md describes";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Gives a member of release 0.1.8 the common remedy, because its own calls for its own transport.
-/// That release names its transport only in the warning.
-pub(crate) fn align_warning(node: &mut NodeReport) {
-    for problem in node.health.problems.iter_mut().filter(|problem| problem.name == MISMATCH) {
-        REMEDY.clone_into(&mut problem.remedy);
-        let named = problem.cause.split_once(" (port: ").and_then(|(own, rest)| {
-            Some(if own.contains("the adapter") { "adapter" } else { rest.split_once(')')?.0 })
-        });
-        node.transport = node.transport.take().or(named.map(str::to_owned));
-    }
-}
 
 /// Returns the transport that this node is configured with.
 pub(crate) fn own_transport(state: &State) -> String {
@@ -241,13 +228,6 @@ impl TransportCheck {
         if let Some(difference) = self.compare(&node, &link, has_removed(theirs, view)) {
             return Some(format!("{id} {difference}"));
         }
-        if node.paths().is_none() {
-            let path = self.path_of_earlier_release(address, &link).await?;
-            return Some(format!(
-                "{id} runs release 0.1.7 or earlier, which does not move its links from {path}: \
-                 restart it again once it no longer warns"
-            ));
-        }
 
         let path = link.foreign_path?;
         Some(match links.port.move_link(id).await {
@@ -270,9 +250,6 @@ impl TransportCheck {
             {
                 Some(format!("uses {its}"))
             }
-            (None, _) if own.adapter.is_some() && link.is_on_port => {
-                Some("has no adapter".to_owned())
-            }
             (_, Some(path)) => Some(format!("still uses {path}")),
             _ if has_removed => None,
             _ if !link.is_connected => {
@@ -283,16 +260,5 @@ impl TransportCheck {
             }
             _ => None,
         }
-    }
-
-    /// Returns the old path, if a member that cannot move its links may still use it. Nobody would
-    /// report a link between two such members, so it counts for as long as it listens there.
-    async fn path_of_earlier_release(&self, address: &str, link: &Link) -> Option<LinkPath> {
-        if link.foreign_path.is_some() {
-            return link.foreign_path;
-        }
-        let endpoint = &self.state.endpoint;
-        let spare = endpoint.spare_path().filter(|_| self.change.is_some())?;
-        exchange::describe_over(endpoint, address, &[spare]).await.is_ok().then_some(spare)
     }
 }

@@ -82,11 +82,6 @@ pub(crate) enum Response {
     Report(Box<OwnReport>),
 }
 
-/// Returns whether the other side runs a release that does not know the request.
-pub(crate) fn is_unknown_request(error: &OperationError) -> bool {
-    matches!(error, OperationError::Refused(reason) if reason.starts_with(UNREADABLE))
-}
-
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     ciborium::de::from_reader_with_recursion_limit(bytes, NESTING_MAX)
         .map_err(|error| format!("{UNREADABLE}: {error:?}"))

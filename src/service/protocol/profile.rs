@@ -123,8 +123,8 @@ pub(crate) struct Profile {
     pub(crate) connected: Vec<ReplicaId>,
     /// `None` if it runs release 0.1.5 or earlier.
     pub(crate) transports: Option<Box<Transports>>,
-    /// What its port is configured with: `quic`, `tcp` or `carrier`. Releases that send none cannot
-    /// move a link.
+    /// What its port is configured with: `quic`, `tcp` or `carrier`. Only releases before 0.1.8
+    /// send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) paths: Option<Box<[String]>>,
     /// That of its replicas, once they run. Releases before 0.1.7 send none.

@@ -147,8 +147,6 @@ impl HostClient {
         let deadline = after(time::now(), self.timeout);
         match routed.send(Operation::Describe, deadline, &Timeline::default()).await {
             Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
-            // A node of an older release serves its main group, but cannot describe it.
-            Err(ClientError::Rejected(Rejection::NotRouted)) if group == MAIN_GROUP => {}
             Err(ClientError::Rejected(Rejection::UnknownGroup)) => {
                 return Err(GroupError::Unknown(group));
             }

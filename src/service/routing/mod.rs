@@ -74,8 +74,6 @@ pub(crate) struct Routing {
     leader_tasks: Arc<LeaderTasks>,
     sessions: Sessions,
     hints: Mutex<BTreeMap<GroupId, Hint>>,
-    /// The hosts whose release reads no patience, and when that was last found.
-    older_hosts: Mutex<BTreeMap<ReplicaId, Instant>>,
     /// Set once remote clients may use the main group.
     main: OnceLock<MainGroup>,
     codec: Codec,
@@ -99,16 +97,11 @@ impl Routing {
                 settings.node.requests_max.min(Semaphore::MAX_PERMITS),
             ),
             hints: Mutex::default(),
-            older_hosts: Mutex::default(),
             main: OnceLock::new(),
             codec: settings.codec,
             serve_options: settings.remote.clone(),
             clients: OnceLock::new(),
         }
-    }
-
-    fn older_hosts(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Instant>> {
-        self.older_hosts.lock()
     }
 
     fn hint(&self, group: GroupId) -> Option<ReplicaId> {

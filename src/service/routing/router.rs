@@ -30,9 +30,6 @@ use crate::service::control::calls;
 use crate::service::groups::{GroupError, Groups};
 use crate::types::error::{ClientError, Rejection, Uncertainty};
 
-/// How long a host counts as one of an older release, before it is tried with a patience again.
-const OLDER_HOST_LIFETIME: Duration = Duration::from_secs(5);
-
 /// The [`Route`] of a host, for its own handles or for one remote client.
 pub(super) struct Router {
     pub(super) routing: Arc<Routing>,
@@ -146,7 +143,7 @@ impl Router {
         }
 
         let lost = || failed(ClientError::Unknown(Uncertainty::LinkLost));
-        let rejection = match self.call_any_release(groups, host, request).await {
+        let rejection = match self.call(groups, host, request).await {
             Ok(body) => return Reply::decode(&body).unwrap_or_else(lost),
             Err(CallError::Disconnected(_) | CallError::Failed(_)) => return lost(),
             Err(CallError::TimedOut(..)) => {
@@ -161,36 +158,6 @@ impl Router {
             }
         };
         failed(ClientError::Rejected(rejection))
-    }
-
-    /// A host of release 0.1.7 or earlier does not serve a request that has a patience. It gets that
-    /// as the timeout instead.
-    async fn call_any_release(
-        &self,
-        groups: &Groups,
-        host: ReplicaId,
-        request: Request,
-    ) -> Result<Bytes, CallError> {
-        let Some(patience) = request.patience else {
-            return self.call(groups, host, request).await;
-        };
-
-        let found_at = self.routing.older_hosts().get(&host).copied();
-        let is_known = found_at.is_some_and(|at| time::since(at) < OLDER_HOST_LIFETIME);
-        if !is_known {
-            match self.call(groups, host, request.clone()).await {
-                Err(CallError::NotServed(_)) => {}
-                outcome => return outcome,
-            }
-        }
-
-        let request = Request { timeout: patience, patience: None, ..request };
-        let outcome = self.call(groups, host, request).await;
-        // A host that is still starting serves neither form.
-        if !is_known && outcome.is_ok() {
-            self.routing.older_hosts().insert(host, time::now());
-        }
-        outcome
     }
 
     async fn call(

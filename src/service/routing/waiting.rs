@@ -25,10 +25,8 @@ use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::wire::Version;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
-use crate::types::request::Consistency;
 
-/// The first and the longest pause after a read that failed. The latter is also the interval at which
-/// nodes of a release without waits are queried.
+/// The first and the longest pause after a read that failed.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -112,12 +110,7 @@ impl<T: Send + 'static> Changes<T> {
 #[derive(Clone, Copy)]
 enum Cursor {
     Start,
-    After {
-        floor: Version,
-        awaited: Version,
-    },
-    /// The last answer came from a release that reports no versions.
-    Unversioned,
+    After { floor: Version, awaited: Version },
 }
 
 impl Cursor {
@@ -135,10 +128,6 @@ impl Cursor {
             Self::Start => None,
             Self::After { floor, awaited } => {
                 Some(if reach(awaited).await { floor.max(awaited) } else { floor })
-            }
-            Self::Unversioned => {
-                sleep(PAUSE_MAX).await;
-                None
             }
         }
     }
@@ -200,22 +189,11 @@ impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target
             async move {
                 let target = &*target;
                 let floor = cursor.wait(|version| target.reach(version)).await;
-                retry(move || target.next_answer(floor, query.clone())).await.map(Some)
+                let read = retry(move || target.query_versioned(floor, query.clone())).await?;
+                Ok(Some(Cursor::after(read)))
             }
         });
         Changes::with_timers(home, answers)
-    }
-
-    async fn next_answer(
-        &self,
-        floor: Option<Version>,
-        query: M::Query,
-    ) -> Result<(M::Answer, Cursor), ClientError> {
-        match self.query_versioned(floor, query.clone()).await {
-            Err(ClientError::Rejected(Rejection::NotRouted)) => {}
-            outcome => return outcome.map(Cursor::after),
-        }
-        Ok((self.query(Consistency::Linearizable, query).await?, Cursor::Unversioned))
     }
 }
 
@@ -327,77 +305,5 @@ impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Group<
         M::Answer: Clone + PartialEq,
     {
         Arc::clone(&self.target).answers(query).without_repeats()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use core::sync::atomic::{AtomicU8, Ordering};
-
-    use async_trait::async_trait;
-    use paxos_core::ids::{ClusterId, GroupId, Slot};
-
-    use super::super::target::Remote;
-    use super::*;
-    use crate::low_level::remote::client::RemoteClient;
-    use crate::low_level::remote::client::calls::Timeouts;
-    use crate::low_level::remote::client::routed::{Route, Sessions};
-    use crate::low_level::remote::wire::{Done, Operation, Outcome};
-    use crate::runtime::pipeline::timeline::Timeline;
-    use crate::types::codec::Postcard;
-    use crate::types::machine::Batch;
-
-    /// A node of a release without versions, which counts its queries.
-    #[derive(Default)]
-    struct OlderNode(AtomicU8);
-
-    #[async_trait]
-    impl StateMachine for OlderNode {
-        type Command = ();
-        type Reply = ();
-        type Query = ();
-        type Answer = u8;
-
-        async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
-            batch.commands
-        }
-
-        async fn query(&self, (): ()) -> u8 {
-            self.0.fetch_add(1, Ordering::Relaxed)
-        }
-    }
-
-    #[async_trait]
-    impl Route for OlderNode {
-        async fn attempt(
-            &self,
-            _: GroupId,
-            operation: Operation,
-            _: Duration,
-            _: Option<Duration>,
-            _: &Timeline,
-        ) -> Outcome {
-            if !matches!(operation, Operation::Read(Consistency::Linearizable, _)) {
-                return Err(ClientError::Rejected(Rejection::NotRouted));
-            }
-            Ok(Done { slot: Slot::ZERO, payload: vec![self.query(()).await].into() })
-        }
-    }
-
-    #[tokio::test]
-    async fn waiter_polls_a_node_of_an_older_release() {
-        let id = GroupId::new(1);
-        let minute = Duration::from_secs(60);
-        let sessions =
-            Sessions::new(Timeouts { attempt_min: None, attempt: minute, session_ttl: minute }, 1);
-        let channel = sessions.channel(id, Arc::new(OlderNode::default()));
-        let routed = RemoteClient::new(channel.clone(), Arc::new(Postcard), minute);
-        let remote = Remote { cluster: ClusterId::new(1), routed, channel };
-        let group = Group::<Machine<OlderNode>>::new(id, Target::Remote(remote));
-
-        let began = tokio::time::Instant::now();
-        let waiter =
-            group.query_until((), |count| (count == 1).then(|| began.elapsed() >= PAUSE_MAX));
-        assert_eq!(tokio::time::timeout(minute, waiter).await, Ok(Ok(true)));
     }
 }

@@ -12,7 +12,7 @@ use crate::operations::admin::StatusReport;
 use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::{calls, exchange};
-use crate::service::protocol::message::{Request, Response, decode, is_unknown_request};
+use crate::service::protocol::message::{Request, Response, decode};
 use crate::service::survey::picture::{Route, route};
 use crate::service::survey::reports::Reply;
 use crate::service::survey::{Surveyor, run_of};
@@ -78,7 +78,6 @@ impl Surveyor {
 
         match response.map_err(|error| error.to_string())? {
             Response::Report(report) => Ok(Reply::Report(report)),
-            Response::Failed(error) if is_unknown_request(&error) => Ok(Reply::EarlierRelease),
             Response::Failed(error) => Err(error.to_string()),
             other @ (Response::Description(_)
             | Response::Accepted

@@ -194,17 +194,6 @@ impl History {
     }
 }
 
-/// Returns the share of a member of release 0.1.8, which sends only its finished periods.
-pub(super) fn share_of_periods(run: Run, periods: &[Activity]) -> Share {
-    Share {
-        run,
-        age_ms: millis(Activity::PERIOD * periods.len() as u32),
-        silence_ms: 0,
-        is_whole: true,
-        periods: (0..).zip(periods.iter().copied()).collect(),
-    }
-}
-
 fn place_of(age: Duration) -> usize {
     (age.as_secs() / Activity::PERIOD.as_secs()) as usize
 }
@@ -303,21 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn periods_of_an_earlier_release_count_once_and_its_catching_up_does_not() {
-        let catching_up = Activity { applied: 80_000, ..Activity::default() };
-        let mut history = History::default();
-        history.keep(share_of_periods(run(2, 1), &[proposing(1), proposing(2)]), SECOND);
-        history.keep(share_of_periods(run(2, 1), &[proposing(2), catching_up]), SECOND * 6);
-
-        let sum = history.sum(&[], SECOND * 6);
-        assert_eq!(sum, [Activity { applied: 2, ..proposing(2) }, Activity::default()]);
-    }
-
-    #[test]
     fn listed_election_counts_once_with_or_without_its_winners_share() {
         let won = Activity { elections: 1, ..Activity::default() };
         let mut history = History::default();
-        history.keep(share_of_periods(run(2, 1), &[won, Activity::default()]), Duration::ZERO);
+        let periods = BTreeMap::from([(0, won)]);
+        let share =
+            Share { run: run(2, 1), age_ms: 2 * PERIOD_MS, silence_ms: 0, is_whole: true, periods };
+        history.keep(share, Duration::ZERO);
 
         let sum = history.sum(&[1, 8, 21, 700].map(Duration::from_secs), Duration::ZERO);
         assert_eq!(sum.iter().map(|of| of.elections).collect::<Vec<_>>(), [1, 0, 0, 1, 1]);

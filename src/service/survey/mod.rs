@@ -30,7 +30,7 @@ use crate::operations::admin::{Activity, ClusterEvent, ClusterReport, NodeReport
 use crate::service::backups::Backups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::admin::AdminForward;
-use crate::service::membership::transports::{align_warning, own_transport};
+use crate::service::membership::transports::own_transport;
 use crate::service::protocol::own_report::{OwnReport, Run, Subject};
 use crate::service::state::{Phase, State};
 use crate::service::survey::events::{Events, Sample};
@@ -207,7 +207,7 @@ impl Surveyor {
         let replies = join_all(asked).await;
         let reports = replies.iter().filter_map(|(reply, _)| match reply {
             Reply::Report(report) => Some(&**report),
-            Reply::EarlierRelease | Reply::Silence(_) => None,
+            Reply::Silence(_) => None,
         });
         let reports: Vec<_> = reports.collect();
         let (history, events) = self.recent_past(run_of(node), &reports);
@@ -286,10 +286,6 @@ fn surveyed(
     let own_report = if let Reply::Report(report) = reply { Some(report) } else { None };
     let report = own_report.map(|report| &report.node);
     let applied = report.map(|report| report.status.applied).or(prefix);
-    let mut aligned = own_report.map(|report| Box::new(report.declared_node()));
-    if let Some(report) = &mut aligned {
-        align_warning(report);
-    }
 
     SurveyedMember {
         id,
@@ -297,12 +293,12 @@ fn surveyed(
         is_voter: membership.voter_index(id).is_some(),
         is_voting: false,
         is_connected,
-        is_earlier_release: matches!(reply, Reply::EarlierRelease),
+        is_earlier_release: false,
         silence: if let Reply::Silence(reason) = reply { Some(reason.clone()) } else { None },
         round_trip_us: round_trip.map(|time| time.as_micros() as u64),
         behind: applied.map(|applied| committed.max(applied).distance_from(applied)),
         known: report.map(|report| report.status.known).or(level.map(Into::into)),
-        report: aligned,
+        report: own_report.map(|report| Box::new(report.declared_node())),
         links: Vec::new(),
         absence: None,
     }

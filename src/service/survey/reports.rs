@@ -27,7 +27,6 @@ const LAGGING_PROBLEMS: [&str; 4] =
 
 pub(super) enum Reply {
     Report(Box<OwnReport>),
-    EarlierRelease,
     Silence(String),
 }
 

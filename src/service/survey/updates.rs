@@ -17,7 +17,6 @@ use crate::service::groups::any_replica::AnyReplica;
 use crate::service::protocol::message::decode;
 use crate::service::protocol::own_report::{OwnReport, Run, Update};
 use crate::service::survey::asking::request_for;
-use crate::service::survey::history::share_of_periods;
 use crate::service::survey::picture::{Route, route};
 use crate::service::survey::reports::keeps_up;
 use crate::service::survey::{Surveyor, run_of};
@@ -108,19 +107,15 @@ impl Surveyor {
     }
 
     pub(super) fn keep_report(&self, own: Run, report: &OwnReport) {
-        let run = Run { replica: report.node.status.replica, life: report.node.status.life };
-        let share = report.share.clone().unwrap_or_else(|| share_of_periods(run, &report.history));
-        let is_ready = report.node.health.ready;
-        self.keep_update(
-            own,
-            Update {
-                is_ready,
-                wants_all: false,
-                own: share,
-                ended: Vec::new(),
-                events: Vec::new(),
-            },
-        );
+        let mut measured = self.measured();
+        if report.node.health.ready {
+            measured.unready.remove(&report.node.status.replica);
+        } else {
+            measured.unready.insert(report.node.status.replica);
+        }
+        if let Some(share) = report.share.clone().filter(|share| share.run != own) {
+            measured.history.keep(share, self.began.elapsed());
+        }
     }
 
     fn keep_update(&self, own: Run, update: Update) {

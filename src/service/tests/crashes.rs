@@ -13,6 +13,7 @@ use crate::service::directory::{Directory, Record};
 use crate::service::open;
 use crate::service::protocol::description::{Description, Standing};
 use crate::service::protocol::message::{Request, Response};
+use crate::service::protocol::profile::{Names, Profile};
 
 /// The last step that a node completed before it crashed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -44,7 +45,11 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
         codec: "cbor".into(),
         is_host: false,
         standing,
-        profile: None,
+        profile: Some(Profile {
+            names: Names::of(&site.settings(2)),
+            paths: Some(Box::default()),
+            ..Profile::default()
+        }),
     };
 
     let answering = tokio::spawn(async move {

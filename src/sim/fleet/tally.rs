@@ -97,7 +97,6 @@ pub(super) fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::ReservedSessionId => "reserved session id",
             Rejection::Unsupported(_) => "unsupported",
             Rejection::ClusterReplaced => "cluster replaced",
-            Rejection::CloseUnsupported => "close unsupported",
             Rejection::Token(_) => "token",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",

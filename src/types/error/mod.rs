@@ -131,13 +131,6 @@ pub enum Rejection {
          `RemoteClient::new_session_id`"
     )]
     ReservedSessionId,
-    /// The remote client's node runs a release that cannot close sessions. The session stays open
-    /// until it expires.
-    #[error(
-        "the node's release cannot close a remote client's session; let the session expire, or \
-         upgrade the node"
-    )]
-    CloseUnsupported,
     /// No member of the remote client's cluster answers, and another cluster does at its addresses,
     /// as after a restore or a recovery. That one may lack acknowledged writes, so the client does not
     /// move to it: discard what was derived from earlier replies, and connect again.

@@ -52,8 +52,7 @@ impl Rejection {
             | Self::RetiredGroup
             | Self::GroupRefused(_)
             | Self::NotLocal
-            | Self::Token(_)
-            | Self::CloseUnsupported => false,
+            | Self::Token(_) => false,
         }
     }
 

@@ -22,24 +22,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::{config, id, simulate, soon, storage, until};
 
-/// The first host frame kind that the older release does not know.
-const FIRST_NEW_KIND: u8 = 7;
+/// The first kind of host frame that needs an announcement.
+const FIRST_OPTIONAL_KIND: u8 = 7;
 /// The kind of the frame in which a node announces its level.
 const ANNOUNCE: u8 = 8;
 
-/// A transport that imitates an older release by dropping newer frame kinds in both directions.
-struct Older {
+/// The byte and the mask of feature bit 21, which releases before 0.1.8 do not announce.
+const SINCE_0_1_8: (usize, u8) = (26, 1 << 5);
+
+/// What happens to the announcements that the third node sends and receives.
+#[derive(Default)]
+struct Tampering {
+    holds_back: bool,
+    hides_release: bool,
+    /// The optional kinds of frames that peers sent to it.
+    met: BTreeSet<u8>,
+}
+
+struct Tampered {
     end: MemoryTransport,
-    /// The newer frame kinds that peers sent to it.
-    met: Arc<Mutex<BTreeSet<u8>>>,
+    tampering: Arc<Mutex<Tampering>>,
 }
 
 fn kind(channel: Channel, bytes: &Bytes) -> Option<u8> {
     let kind = (channel == Channel::Host).then(|| bytes.get(1).copied())??;
-    (kind >= FIRST_NEW_KIND).then_some(kind)
+    (kind >= FIRST_OPTIONAL_KIND).then_some(kind)
 }
 
-impl Transport for Older {
+impl Transport for Tampered {
     fn replica(&self) -> ReplicaId {
         self.end.replica()
     }
@@ -48,9 +58,19 @@ impl Transport for Older {
         self.end.start(incarnation);
     }
 
-    fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
-        let new = frame.chunks.first().and_then(|first| kind(frame.channel, first));
-        if new.is_some() { Sent::Queued } else { self.end.send(to, frame) }
+    fn send(&mut self, to: ReplicaId, mut frame: Frame) -> Sent {
+        let tampering = self.tampering.lock().unwrap();
+        if frame.chunks.first().and_then(|first| kind(frame.channel, first)) == Some(ANNOUNCE) {
+            if tampering.holds_back {
+                return Sent::Queued;
+            }
+            if tampering.hides_release {
+                let mut bytes = frame.chunks.concat();
+                bytes[SINCE_0_1_8.0] &= !SINCE_0_1_8.1;
+                frame.chunks = vec![bytes.into()];
+            }
+        }
+        self.end.send(to, frame)
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
@@ -59,8 +79,11 @@ impl Transport for Older {
             if let Some(TransportEvent::Frame { channel, bytes, .. }) = &event
                 && let Some(kind) = kind(*channel, bytes)
             {
-                self.met.lock().unwrap().insert(kind);
-                continue;
+                let mut tampering = self.tampering.lock().unwrap();
+                tampering.met.insert(kind);
+                if kind == ANNOUNCE && tampering.holds_back {
+                    continue;
+                }
             }
             return Poll::Ready(event);
         }
@@ -176,10 +199,8 @@ impl StateMachine for Numbers {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Release {
-    /// Announces no level and knows one command.
+    /// Knows one command.
     Old,
-    /// Announces its level and knows one command.
-    Middle,
     /// Knows both commands.
     New,
 }
@@ -189,19 +210,20 @@ struct Cluster {
     storages: Vec<MemoryStorage>,
     nodes: Vec<Option<Node<Numbers>>>,
     seen: Vec<Arc<Mutex<Seen>>>,
-    met: Arc<Mutex<BTreeSet<u8>>>,
+    tampering: Arc<Mutex<Tampering>>,
 }
 
 impl Cluster {
-    async fn start(releases: [Release; 3]) -> Self {
+    /// Starts the first of three nodes, one for each release.
+    async fn start(releases: &[Release]) -> Self {
         let mut cluster = Self {
             network: MemoryNetwork::new(),
             storages: (0..3).map(|place| storage(place, 3)).collect(),
             nodes: (0..3).map(|_| None).collect(),
             seen: (0..3).map(|_| Arc::default()).collect(),
-            met: Arc::default(),
+            tampering: Arc::default(),
         };
-        for (place, release) in releases.into_iter().enumerate() {
+        for (place, release) in releases.iter().copied().enumerate() {
             cluster.start_node(place, release).await.unwrap();
         }
         cluster
@@ -215,12 +237,10 @@ impl Cluster {
         let end = self.network.transport(id(place));
         let builder = Node::builder().storage(self.storages[place].clone()).config(config());
         let builder = builder.options(NodeOptions { digest_slots: 1, ..NodeOptions::default() });
+        let tampering = if place == 2 { Arc::clone(&self.tampering) } else { Arc::default() };
+        let builder = builder.transport(Tampered { end, tampering });
         let builder = match release {
-            Release::Old => builder.transport(Older { end, met: Arc::clone(&self.met) }),
-            Release::Middle | Release::New => builder.transport(end),
-        };
-        let builder = match release {
-            Release::Old | Release::Middle => builder.codec(OlderCodec),
+            Release::Old => builder.codec(OlderCodec),
             Release::New => builder,
         };
         self.nodes[place] = Some(builder.start(machine).await?);
@@ -234,6 +254,11 @@ impl Cluster {
 
     fn node(&self, place: usize) -> &Node<Numbers> {
         self.nodes[place].as_ref().unwrap()
+    }
+
+    fn refusal(&self, place: usize) -> Option<String> {
+        let problems = self.node(place).problems().list();
+        problems.iter().find(|problem| problem.name == "outdated_peer").map(ToString::to_string)
     }
 
     /// Waits until the nodes in `places` all hold `numbers`.
@@ -275,40 +300,24 @@ fn told(member: usize, known: Option<Level>) -> RaiseError {
     RaiseError::Members(vec![(id(member), known)])
 }
 
-/// Members of an older release keep working beside newer ones. Until all are upgraded, frames and
-/// commands that they do not support are neither sent to them nor written to the log (p42).
+/// Members of an older release keep working beside newer ones. Until all are upgraded, commands
+/// that they do not support are not written to the log (p42).
 ///
 /// **U3** A node accepts a client command of a given level only after it has applied a slot that
 /// raised the log to that level.
 #[test]
 fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
     simulate(async {
-        let mut cluster = Cluster::start([Release::New, Release::New, Release::Old]).await;
+        let mut cluster = Cluster::start(&[Release::New, Release::New, Release::Old]).await;
         let client = cluster.node(0).client();
         assert_eq!(send(&client, Command::Push(1)).await, Ok(1));
         assert_eq!(send(&cluster.node(2).client(), Command::Push(2)).await, Ok(2));
         cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
-        // The newer nodes compare digests with each other but not with the older one.
-        until("an equal state", || {
-            cluster.node(0).metrics().digests_compared + cluster.node(1).metrics().digests_compared
-                > 0
-        })
-        .await;
-        let silent = told(2, None);
-        until_raise_says(cluster.node(0), &silent).await;
         let refused = Err(ClientError::Rejected(Rejection::Level { needed: 1, raised: 0 }));
         assert_eq!(client.execute(Command::Double).await, refused);
         let group = client.execute_all(vec![Command::Push(3), Command::Double]).await;
         assert_eq!(group, refused.map(|reply| vec![reply]));
-        assert_eq!(
-            *cluster.met.lock().unwrap(),
-            BTreeSet::from([ANNOUNCE]),
-            "only announcements were sent"
-        );
 
-        // This release announces its level, which is too low.
-        cluster.stop_node(2).await;
-        cluster.start_node(2, Release::Middle).await.unwrap();
         until_raise_says(cluster.node(0), &told(2, Some(Level { library: 0, machine: 0 }))).await;
         assert_eq!(
             cluster.node(2).raise_level(1).await,
@@ -330,6 +339,59 @@ fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
     });
 }
 
+/// Starts two nodes that commit the number 1, and then the third.
+async fn beside_third(tampering: Tampering) -> Cluster {
+    let mut cluster = Cluster::start(&[Release::New; 2]).await;
+    assert_eq!(send(&cluster.node(0).client(), Command::Push(1)).await, Ok(1));
+    *cluster.tampering.lock().unwrap() = tampering;
+    cluster.start_node(2, Release::New).await.unwrap();
+    cluster
+}
+
+#[test]
+fn node_without_announcements_is_not_refused_and_serves_only_once_they_arrive() {
+    simulate(async {
+        let cluster = beside_third(Tampering { holds_back: true, ..Tampering::default() }).await;
+        let client = cluster.node(2).client();
+        let patient = cluster.node(2).client().with_timeout(config().election_timeout * 10);
+        let outcome = patient.execute(Command::Push(9)).await;
+        assert!(matches!(outcome, Err(ClientError::Rejected(_))), "{outcome:?}");
+
+        assert_eq!(send(&cluster.node(0).client(), Command::Push(2)).await, Ok(2));
+        cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
+        until_raise_says(cluster.node(0), &told(2, None)).await;
+        assert_eq!(cluster.refusal(0), None);
+        assert_eq!(cluster.tampering.lock().unwrap().met, BTreeSet::from([ANNOUNCE]));
+
+        cluster.tampering.lock().unwrap().holds_back = false;
+        assert_eq!(send(&client, Command::Push(3)).await, Ok(3));
+    });
+}
+
+#[test]
+fn peer_of_a_release_before_0_1_8_is_refused_until_it_is_upgraded() {
+    simulate(async {
+        let tampering = Tampering { hides_release: true, ..Tampering::default() };
+        let mut cluster = beside_third(tampering).await;
+        until("the refusals", || cluster.refusal(0).and(cluster.refusal(1)).is_some()).await;
+        let refusal = cluster.refusal(0).unwrap();
+        for part in ["replica 3", "one node at a time", "stop the whole cluster"] {
+            assert!(refusal.contains(part), "{refusal}");
+        }
+
+        assert_eq!(send(&cluster.node(0).client(), Command::Push(2)).await, Ok(2));
+        tokio::time::sleep(config().election_timeout * 5).await;
+        assert!(!cluster.seen[2].lock().unwrap().numbers.contains(&2));
+        assert!(!cluster.node(0).status().replica.connected_peers.contains(&id(2)));
+
+        cluster.stop_node(2).await;
+        cluster.tampering.lock().unwrap().hides_release = false;
+        cluster.start_node(2, Release::New).await.unwrap();
+        cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
+        until("their end", || cluster.refusal(0).or(cluster.refusal(1)).is_none()).await;
+    });
+}
+
 /// Retries the raise until it fails with `expected`, since announcements take time to arrive.
 async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
     soon("this answer", async {
@@ -346,7 +408,7 @@ async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
 #[test]
 fn u2_downgraded_node_stops_without_skipping_slots() {
     simulate(async {
-        let mut cluster = Cluster::start([Release::New; 3]).await;
+        let mut cluster = Cluster::start(&[Release::New; 3]).await;
         let client = cluster.node(0).client();
         assert_eq!(send(&client, Command::Push(3)).await, Ok(1));
         assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
@@ -354,7 +416,7 @@ fn u2_downgraded_node_stops_without_skipping_slots() {
         cluster.all_hold(&[0, 1, 2], &[6]).await;
 
         cluster.stop_node(2).await;
-        cluster.start_node(2, Release::Middle).await.unwrap();
+        cluster.start_node(2, Release::Old).await.unwrap();
         let reason = soon("the node to stop", cluster.node(2).stopped()).await;
         let StopReason::Level { needed, known, .. } = reason else {
             panic!("stopped for another reason: {reason}");
@@ -369,7 +431,7 @@ fn u2_downgraded_node_stops_without_skipping_slots() {
         assert_eq!(cluster.seen[2].lock().unwrap().raised, [1]);
         soon("a snapshot", cluster.node(2).snapshot()).await.unwrap();
         cluster.stop_node(2).await;
-        let refused = cluster.start_node(2, Release::Middle).await;
+        let refused = cluster.start_node(2, Release::Old).await;
         let Err(StartError::Restore { why: SnapshotError::Level { needed, known }, .. }) = refused
         else {
             panic!("it started, or not for that reason: {refused:?}");

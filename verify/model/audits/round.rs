@@ -9,7 +9,7 @@ use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot, Time};
 
 use crate::equal_states::audit::{
     Action, Audit, AuditFrame, Budget, Depth, Group, Inspected, Marker, Output, Proposal, Report,
-    Task, Timeouts, Version,
+    Task, Timeouts,
 };
 use crate::node::State;
 use crate::world::{Fault, World};
@@ -74,8 +74,8 @@ impl Group for View {
         self.incarnations()
     }
 
-    fn version(&self, _: ReplicaId) -> Option<Version> {
-        Some(Version::Pasts)
+    fn is_audited(&self, _: ReplicaId) -> Option<bool> {
+        Some(true)
     }
 
     fn committed(&self) -> Slot {

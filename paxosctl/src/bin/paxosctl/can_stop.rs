@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use paxos::operations::admin::{ClusterReport, HealthReport, NodeReport, SurveyedMember};
-use paxos::types::cluster::{ReplicaId, Slot};
+use paxos::types::cluster::Slot;
 
 use crate::ask::RequestError;
 use crate::cluster;
@@ -32,7 +32,7 @@ pub(crate) fn confirm(
             let Some(own) = own_report(&survey) else { return Ok(report) };
 
             let goal = *goal.get_or_insert(own.status.applied);
-            let reason = overlooked_link(&survey, own).or_else(|| lag(&survey, own, goal));
+            let reason = lag(&survey, own, goal);
             if reason.is_none() {
                 return Ok(report);
             }
@@ -67,43 +67,9 @@ fn lag(survey: &ClusterReport, own: &NodeReport, goal: Slot) -> Option<String> {
     }
 
     let has_applied = |member: &SurveyedMember| {
-        member.report.as_ref().map_or(member.is_ready(), |report| report.status.applied >= goal)
+        member.report.as_ref().is_some_and(|report| report.status.applied >= goal)
     };
     (!successors.any(has_applied)).then(|| {
         format!("the other voters have a quorum, but none has applied {goal}, as this node has")
     })
-}
-
-/// Release 0.1.5 judges by its own links, but its survey shows those between the other members.
-fn overlooked_link(survey: &ClusterReport, own: &NodeReport) -> Option<String> {
-    if own.status.release != "0.1.5" {
-        return None;
-    }
-
-    let links = others(survey)
-        .filter_map(|member| Some((member.id, member.report.as_ref()?.status.connected.clone())));
-    let (one, other) = unlinked_pair(&links.collect::<Vec<_>>())?;
-    Some(format!(
-        "{one} has no link to {other}, and release 0.1.5 cannot tell whether a quorum remains"
-    ))
-}
-
-fn unlinked_pair(members: &[(ReplicaId, Vec<ReplicaId>)]) -> Option<(ReplicaId, ReplicaId)> {
-    members.iter().find_map(|(one, connected)| {
-        let (other, _) = members.iter().find(|(id, _)| id != one && !connected.contains(id))?;
-        Some((*one, *other))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_missing_link_between_members_that_answer_is_a_reason() {
-        let [asked, one, other] = [1, 2, 3].map(ReplicaId::new);
-        assert_eq!(unlinked_pair(&[(one, vec![asked]), (other, vec![asked])]), Some((one, other)));
-        assert_eq!(unlinked_pair(&[(one, vec![other]), (other, vec![one])]), None);
-        assert_eq!(unlinked_pair(&[(one, vec![asked])]), None);
-    }
 }

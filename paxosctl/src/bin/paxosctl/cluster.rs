@@ -18,9 +18,6 @@ use crate::outcome::{Failure, print_line};
 use crate::status::{disconnected_alarm, format_duration, grouped_notes, node_notes};
 use crate::{health, nodes};
 
-/// Only these releases answer without a report.
-const EARLIER_RELEASE: &str = "0.1.4 or earlier";
-
 pub(crate) fn is_implied(target: &ManyNodes) -> bool {
     target.nodes.is_empty() && target.group.is_none()
 }
@@ -80,20 +77,13 @@ pub(crate) fn health(target: &ManyNodes) -> Result<(), Failure> {
 
 fn print_health(member: &SurveyedMember) {
     let SurveyedMember { id, address, .. } = member;
-    match (&member.report, &member.silence) {
-        (Some(report), _) => health::print_report(address, &report.health),
-        (None, Some(reason)) => {
-            let since = absence(member).map(|time| format!(", {time}")).unwrap_or_default();
-            print_line(format_args!("no answer: {id} at {address}{since}\n  {reason}"));
-        }
-        (None, None) => {
-            let verdict = if member.is_connected { "connected" } else { "not connected" };
-            print_line(format_args!("{verdict}: {id} at {address}"));
-            print_line(format_args!(
-                "  it runs release {EARLIER_RELEASE}, which shows its health only on its own machine"
-            ));
-        }
+    if let Some(report) = &member.report {
+        return health::print_report(address, &report.health);
     }
+
+    let since = absence(member).map(|time| format!(", {time}")).unwrap_or_default();
+    let reason = member.silence.as_deref().unwrap_or_default();
+    print_line(format_args!("no answer: {id} at {address}{since}\n  {reason}"));
 }
 
 fn verdict(report: &ClusterReport) -> String {
@@ -181,8 +171,7 @@ fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 12]
 }
 
 fn version(member: &SurveyedMember) -> Option<&str> {
-    let release = member.report.as_ref().map(|report| &*report.status.release);
-    release.or(member.is_earlier_release.then_some(EARLIER_RELEASE))
+    member.report.as_ref().map(|report| &*report.status.release)
 }
 
 fn disk(report: &NodeReport) -> String {

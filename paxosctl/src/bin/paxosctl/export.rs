@@ -110,10 +110,8 @@ fn export_running(
         opened = open(Request::ExportStream)?;
     }
 
-    let (snapshot, input) = match opened {
-        Some((Answer::Exporting(snapshot), input)) => (snapshot, input),
-        Some(_) => return Err(ask::unexpected(socket).into()),
-        None => return export_by_node(target, socket, &file),
+    let Some((Answer::Exporting(snapshot), input)) = opened else {
+        return Err(ask::unexpected(socket).into());
     };
 
     let info = backup::receive(socket, input, path).map_err(failed)?;
@@ -158,17 +156,6 @@ fn committed_by_quorum(survey: &ClusterReport) -> Option<Slot> {
         .filter(|status| status.leader == leader.leader && leader.voters.contains(&status.replica));
     let has_majority = followers.count() * 2 > leader.voters.len();
     statuses.iter().map(|status| status.committed).max().filter(|_| has_majority)
-}
-
-/// Has a node of release 0.1.3 or earlier write the file.
-fn export_by_node(target: &OneNode, socket: &Path, file: &str) -> Result<ExportReport, Failure> {
-    let request = in_group(target.group, Request::Export { file: file.to_owned() });
-    let Answer::Exported(report) = ask::one(socket, request, target.timeout)? else {
-        return Err(ask::unexpected(socket).into());
-    };
-
-    check_visible(Path::new(file)).map_err(Failure::Failed)?;
-    Ok(report)
 }
 
 /// Fails if this process does not see what the node has written.

@@ -5,7 +5,6 @@ mod clock;
 mod machine;
 mod monitor;
 mod network;
-mod previous_release;
 mod recovered;
 
 use core::time::Duration;
@@ -102,8 +101,7 @@ impl Hosted {
         let store = Store::new(Network::new(service.clone(), Clock::new(&options), machines));
         let server = store.clone();
         service.serve_calls(move |_, request| {
-            let server = server.clone();
-            async move { server.environment().serve(request).await }.boxed()
+            core::future::ready(server.environment().serve(&request)).boxed()
         });
         let hosted = Self { store, vitals: Arc::default() };
         service.serve_dumps(hosted.clone());

@@ -15,12 +15,10 @@ use paxos::sharding::placement::{MAP_GROUP, MapCommand, ShardMap};
 use paxos::types::capacity::Shortage;
 use paxos::types::cluster::{GroupId, ReplicaId, Slot};
 use paxos::{ClientError, Consistency, Group, HostService};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::clock::Clock;
 use super::machine::{Machine, Machines};
-use super::previous_release::NOT_ROUTED;
 use super::{CURRENT_READS, MAP_KIND, SHARD_KIND};
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
@@ -31,23 +29,15 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 type ShardGroup = Group<paxos::service::Machine<Machine>>;
 
-/// A call between hosts. Its answer is a `Result` with a [`Failure`]. The first three are for
-/// hosts of the [previous release](super::previous_release).
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Request {
-    Execute(GroupId, Command),
-    Query(GroupId, Query),
-    Map(Option<MapCommand>),
-    Clock,
-    /// Replaces `Clock` at level 1, so that a gateway of the previous release cannot start to serve.
-    RaisedClock,
-}
+/// The calls between hosts, of one byte each.
+const READ_CLOCK: u8 = 3;
+/// Replaces [`READ_CLOCK`] at level 1, so that a gateway that knows only level 0 cannot start to serve.
+const READ_RAISED_CLOCK: u8 = 4;
 
-/// The answer to [`Request::Clock`], before the [`ClockState`].
+/// The answer to [`READ_CLOCK`], before the [`ClockState`].
 type ClockAnswer = Result<(Timestamp, Timestamp), Failure>;
 
-/// The previous release neither sends nor reads it.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Deserialize, Serialize)]
 struct ClockState {
     is_steady: bool,
     skipped: Duration,
@@ -77,7 +67,7 @@ pub struct Network {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(super) fn failure(error: ClientError) -> Failure {
+fn failure(error: ClientError) -> Failure {
     Failure { is_unknown: !matches!(error, ClientError::Rejected(_)), reason: error.to_string() }
 }
 
@@ -151,31 +141,25 @@ impl Network {
 
     /// Reads another host's clock, and adopts the time that it has skipped.
     pub(super) async fn read_clock(&self, host: ReplicaId) -> Option<PeerReading> {
-        let request =
-            if self.allows_current_reads() { Request::RaisedClock } else { Request::Clock };
+        let request = if self.allows_current_reads() { READ_RAISED_CLOCK } else { READ_CLOCK };
         let before = self.clock.date();
         let answer = self.service.call(host, encode(&request), CLOCK_TIMEOUT).await.ok()?;
         let after = self.clock.date();
 
         let (answer, rest) = postcard::take_from_bytes::<ClockAnswer>(&answer).ok()?;
         let (earliest, latest) = answer.ok()?;
-        let ClockState { is_steady, skipped } = postcard::from_bytes(rest).unwrap_or_default();
+        let ClockState { is_steady, skipped } = postcard::from_bytes(rest).ok()?;
         self.clock.skip_to(skipped);
         Some(PeerReading { readings: [before, Interval { earliest, latest }, after], is_steady })
     }
 
     /// Answers another host's call.
-    pub(super) async fn serve(&self, request: Bytes) -> Bytes {
-        match postcard::from_bytes(&request) {
-            Ok(Request::Execute(group, command)) => {
-                encode(&self.execute_for_old_host(group, command).await)
-            }
-            Ok(Request::Query(group, query)) => encode(&self.query_for_old_host(group, &query)),
-            Ok(Request::Map(command)) => encode(&self.map_for_old_host(command).await),
-            Ok(Request::Clock) if self.allows_current_reads() => {
+    pub(super) fn serve(&self, request: &[u8]) -> Bytes {
+        match request {
+            [READ_CLOCK] if self.allows_current_reads() => {
                 encode(&Err::<(), _>(Failure::rejected("the cluster's level has been raised")))
             }
-            Ok(Request::Clock | Request::RaisedClock) => {
+            [READ_CLOCK | READ_RAISED_CLOCK] => {
                 let date = self.clock.date();
                 let state = ClockState {
                     is_steady: self.clock.is_steady(date),
@@ -183,9 +167,7 @@ impl Network {
                 };
                 encode(&(ClockAnswer::Ok((date.earliest, date.latest)), state))
             }
-            Err(error) => {
-                encode(&Err::<(), _>(Failure::rejected(format!("invalid call: {error}"))))
-            }
+            _ => encode(&Err::<(), _>(Failure::rejected("invalid call"))),
         }
     }
 
@@ -211,23 +193,6 @@ impl Network {
         read.map_err(
             |error| if slot == Slot::ZERO { error } else { ClientError::ReplyNotKept { slot } },
         )
-    }
-
-    pub(super) async fn call<T: DeserializeOwned>(
-        &self,
-        host: ReplicaId,
-        request: Bytes,
-        timeout: Duration,
-    ) -> Result<T, Failure> {
-        let answer = self.service.call(host, request, timeout).await;
-        let answer = answer.map_err(|error| Failure {
-            is_unknown: error.is_unknown(),
-            reason: error.to_string(),
-        })?;
-
-        let invalid =
-            |error| Failure { is_unknown: true, reason: format!("invalid answer: {error}") };
-        postcard::from_bytes(&answer).map_err(invalid)?
     }
 }
 
@@ -265,13 +230,7 @@ impl Environment for Network {
     }
 
     async fn execute(&self, group: GroupId, command: Command) -> Result<Reply, Failure> {
-        let copy = self.replica(group).is_none().then(|| command.clone());
-        match (self.shard(group).await?.execute(command).await, copy) {
-            (Err(NOT_ROUTED), Some(command)) => {
-                Box::pin(self.ask_old_hosts(group, Request::Execute(group, command))).await
-            }
-            (outcome, _) => outcome.map_err(failure),
-        }
+        self.shard(group).await?.execute(command).await.map_err(failure)
     }
 
     async fn query(&self, group: GroupId, query: &Query) -> Result<Reply, Failure> {
@@ -280,12 +239,8 @@ impl Environment for Network {
         }
 
         let shard = self.shard(group).await?;
-        match Box::pin(shard.query_with(Consistency::AtLeast(Slot::ZERO), query.clone())).await {
-            Err(NOT_ROUTED) => {
-                Box::pin(self.ask_old_hosts(group, Request::Query(group, query.clone()))).await
-            }
-            outcome => outcome.map_err(failure),
-        }
+        let consistency = Consistency::AtLeast(Slot::ZERO);
+        Box::pin(shard.query_with(consistency, query.clone())).await.map_err(failure)
     }
 
     async fn query_current(&self, group: GroupId, query: Query) -> Result<Reply, Failure> {
@@ -305,10 +260,7 @@ impl Environment for Network {
             ));
         }
 
-        match Box::pin(self.update_map(self.map_group().await?, command.clone())).await {
-            Err(NOT_ROUTED) => Box::pin(self.ask_old_hosts(MAP_GROUP, Request::Map(command))).await,
-            outcome => outcome.map_err(failure),
-        }
+        Box::pin(self.update_map(self.map_group().await?, command)).await.map_err(failure)
     }
 
     fn shortage(&self) -> Option<Shortage> {

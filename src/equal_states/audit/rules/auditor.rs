@@ -13,7 +13,6 @@ use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use super::verdict::{Electorate, Impasse, Loser, Verdict};
 use super::{
     Action, AuditFrame, Budget, Depth, Group, Inspected, LONG_PAUSE, Output, Past, Report, Subject,
-    Version,
 };
 
 /// The time from a command to the check that covers it, if the budget allows.
@@ -153,7 +152,7 @@ impl Check {
         for &Loser { id, source, .. } in &verdict.losers {
             if let Some(source) = source.map(|source| &self.reports[&source])
                 && source.served_through() > 0
-                && group.version(id) == Some(Version::Pasts)
+                && group.is_audited(id) == Some(true)
             {
                 let frame = AuditFrame::PastOfSource(source.past.clone());
                 outputs.push(Output::Send(id, self.slot, frame));
@@ -197,12 +196,13 @@ impl Check {
         outputs: &mut Vec<Output>,
     ) {
         for &(id, _) in &verdict.kept {
-            let frame = match group.version(id) {
-                Some(Version::Pasts) => AuditFrame::ConfirmedWithPast(past.clone()),
-                Some(Version::Reports | Version::Evidence) => AuditFrame::Confirmed,
-                Some(Version::Unaudited) | None => continue,
-            };
-            outputs.push(Output::Send(id, self.slot, frame));
+            if group.is_audited(id) == Some(true) {
+                outputs.push(Output::Send(
+                    id,
+                    self.slot,
+                    AuditFrame::ConfirmedWithPast(past.clone()),
+                ));
+            }
         }
     }
 }
@@ -451,11 +451,6 @@ impl Auditor {
 
     /// Returns the check or the verdict that is due.
     pub(super) fn proposal(&self, group: &impl Group, now: Time) -> Option<Proposal> {
-        let understood = |(id, action): (ReplicaId, Action)| {
-            let is_old = group.version(id) == Some(Version::Reports);
-            (id, if is_old { action.without_evidence() } else { action })
-        };
-
         match self.step {
             Step::Scheduled(depth, at) if at <= now && !group.is_repairing() => {
                 let mut asked: BTreeMap<_, _> = group.audited_peers().collect();
@@ -465,8 +460,7 @@ impl Auditor {
                 let left_out = self.replica_to_leave_out(group, depth);
                 let left_out = left_out.filter(|id| asked.remove(id).is_some());
 
-                let actions = asked.keys().map(|id| understood((*id, Action::Check(depth))));
-                let actions = actions.collect();
+                let actions = asked.keys().map(|id| (*id, Action::Check(depth))).collect();
                 Some(Proposal { check: Slot::ZERO, asked, actions, repeated: None, left_out })
             }
             Step::Deciding(check, ref actions, _) => {
@@ -474,7 +468,7 @@ impl Auditor {
                 Some(Proposal {
                     check,
                     asked: self.asked.clone(),
-                    actions: actions.iter().copied().map(understood).collect(),
+                    actions: actions.clone(),
                     repeated: request.copied().filter(|_| self.subject == Subject::Tables),
                     left_out: None,
                 })
@@ -601,8 +595,8 @@ mod tests {
             self.incarnations()
         }
 
-        fn version(&self, _: ReplicaId) -> Option<Version> {
-            Some(Version::Pasts)
+        fn is_audited(&self, _: ReplicaId) -> Option<bool> {
+            Some(true)
         }
 
         fn committed(&self) -> Slot {

@@ -38,28 +38,6 @@ pub(crate) enum Action {
     Repair { field: Option<u16>, source: ReplicaId },
 }
 
-impl Action {
-    /// Returns the nearest action that a release without [`super::Evidence`] knows.
-    pub(crate) fn without_evidence(self) -> Self {
-        match self {
-            Self::Check(Depth::Replay) => Self::Check(Depth::Thorough),
-            Self::Suspend { field, .. } => Self::Withdraw { field },
-            Self::Refuse => Self::Withdraw { field: None },
-            Self::Check(_)
-            | Self::Keep
-            | Self::KeepAsComplete
-            | Self::KeepAsUnanimous
-            | Self::Snapshot
-            | Self::Withdraw { .. }
-            | Self::Repair { .. } => self,
-        }
-    }
-
-    pub(crate) fn stops_serving(self) -> bool {
-        matches!(self.without_evidence(), Self::Withdraw { .. } | Self::Repair { .. })
-    }
-}
-
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Marker {
     pub(crate) subject: Subject,

@@ -62,15 +62,6 @@ pub(crate) enum Depth {
     Replay,
 }
 
-/// The frames and markers that a member's release knows. Each version includes the earlier ones.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Version {
-    Unaudited,
-    Reports,
-    Evidence,
-    Pasts,
-}
-
 /// What a replica knows about its group.
 pub(crate) trait Group {
     fn id(&self) -> ReplicaId;
@@ -84,8 +75,9 @@ pub(crate) trait Group {
     fn incarnations(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)>;
     /// Returns the peers that can answer a check.
     fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)>;
-    /// Returns `None` for a peer that has not announced its release since it connected.
-    fn version(&self, id: ReplicaId) -> Option<Version>;
+    /// Returns whether a member takes part in these audits, or `None` if it has not announced its
+    /// release since it connected.
+    fn is_audited(&self, id: ReplicaId) -> Option<bool>;
     fn committed(&self) -> Slot;
     /// Returns the last slot that the leader is known to have committed.
     fn committed_by_leader(&self) -> Slot;
@@ -193,21 +185,21 @@ impl Audit {
     ) {
         let before = (self.standing.is_unverified(), self.standing.unconfirmed_panic());
         match frame {
-            AuditFrame::Report(_)
-            | AuditFrame::ReportWithEvidence(..)
-            | AuditFrame::ReportOfTables(..)
-            | AuditFrame::ReportWithPast(..) => {
-                let mut report = frame.into_report().expect("these frames hold a report");
+            AuditFrame::ReportWithPast(..) => {
+                let mut report = frame.into_report().expect("this frame holds a report");
                 report.is_recomputed = self.standing.subject() == Subject::App
                     && core::mem::take(&mut report.is_panic_inherited);
                 self.auditor.on_report(group, from, slot, report);
             }
             AuditFrame::Recheck => self.auditor.on_request(group, from, slot),
-            AuditFrame::Confirmed => self.on_confirmed(group, slot, None),
-            AuditFrame::ConfirmedWithPast(past) => self.on_confirmed(group, slot, Some(past)),
+            AuditFrame::ConfirmedWithPast(past) => self.on_confirmed(group, slot, past),
             AuditFrame::PastOfSource(past) => self.standing.on_past_of_source(slot, past),
             AuditFrame::Verified if !group.is_being_replaced() => self.standing.on_verified(slot),
             AuditFrame::Verified
+            | AuditFrame::Retired0
+            | AuditFrame::Retired1
+            | AuditFrame::Retired3
+            | AuditFrame::Retired5
             | AuditFrame::Turn(_)
             | AuditFrame::Skip(_)
             | AuditFrame::Opinion(_) => {}
@@ -218,17 +210,17 @@ impl Audit {
         }
     }
 
-    fn on_confirmed(&mut self, group: &impl Group, slot: Slot, past: Option<Past>) {
+    fn on_confirmed(&mut self, group: &impl Group, slot: Slot, past: Past) {
         self.outputs.push(Output::Confirmed(slot));
         if !group.is_being_replaced() {
-            self.standing.on_confirmed(slot, past);
+            self.standing.on_confirmed(slot, Some(past));
         }
     }
 
     /// Asks the leader for a check, so that it learns of an operator's choice or compares tables.
     pub(crate) fn request_check(&mut self, group: &impl Group, applied: Slot) {
         if let Some(leader) = group.leader().map(Ballot::leader)
-            && group.version(leader) >= Some(Version::Evidence)
+            && group.is_audited(leader) == Some(true)
         {
             let is_app = self.standing.subject() == Subject::App;
             let slot = if is_app { Slot::ZERO } else { applied };
@@ -293,14 +285,13 @@ impl Audit {
     fn send_report(&mut self, group: &impl Group) {
         if self.unsent.is_some()
             && let Some(leader) = group.leader().map(Ballot::leader)
-            && let Some(version) = group.version(leader)
+            && group.is_audited(leader).is_some()
             && let Some((slot, report)) = self.unsent.take()
         {
             if leader == group.id() {
                 self.auditor.on_report(group, (leader, group.incarnation()), slot, *report);
             } else {
-                let frame = AuditFrame::of_report(report, self.standing.subject(), version);
-                self.outputs.push(Output::Send(leader, slot, frame));
+                self.outputs.push(Output::Send(leader, slot, AuditFrame::of_report(report)));
             }
         }
     }

@@ -40,11 +40,6 @@ impl Past {
         other.0.iter().all(|(id, slot)| self.0.get(id) >= Some(slot))
     }
 
-    /// Returns the slot at which a member was last confirmed, or zero.
-    pub(crate) fn slot_of(&self, id: ReplicaId) -> u64 {
-        self.0.get(&id.number()).copied().unwrap_or(0)
-    }
-
     /// Returns the slot of the last confirmation, or zero.
     pub(crate) fn latest(&self) -> u64 {
         self.0.values().copied().max().unwrap_or(0)

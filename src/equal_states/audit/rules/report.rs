@@ -5,7 +5,7 @@ use core::hash::Hasher as _;
 use paxos_core::trace::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::{Past, Subject, Version};
+use super::Past;
 
 /// The most fields in a fingerprint.
 pub(crate) const FIELDS_MAX: usize = 256;
@@ -133,7 +133,7 @@ pub(crate) struct Report {
     pub(crate) restored: u64,
     /// The slot from which the replica has run beside a release without audits.
     pub(crate) mixed_since: Option<u64>,
-    /// This and the fields below are sent beside the report. `None` from a release that has none.
+    /// This and the fields below are sent beside the report.
     #[serde(skip)]
     pub(crate) evidence: Option<Evidence>,
     /// `None` if the replica does not know it.
@@ -155,9 +155,6 @@ pub(crate) struct Report {
     /// agreed with it since. It is sent in place of `is_panic_inherited`, which only tables have.
     #[serde(skip)]
     pub(crate) is_recomputed: bool,
-    /// Whether an earlier incarnation was suspended, and no verdict has followed. It is not sent.
-    #[serde(skip)]
-    pub(crate) started_suspended: bool,
 }
 
 impl Report {
@@ -209,21 +206,20 @@ pub(crate) struct Evidence {
 /// A host frame about the check in one slot.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum AuditFrame {
-    Report(Box<Report>),
-    /// More than half of all members had the receiver's state.
-    Confirmed,
+    // A variant's place is its code, so those that are no longer sent keep theirs.
+    Retired0,
+    Retired1,
     /// About no check: the replicas of an app take turns at snapshots.
     Turn(TurnFrame),
-    ReportWithEvidence(Box<Report>, Box<Evidence>),
+    Retired3,
     /// About no check: asks the leader for one. Tables send their applied slot.
     Recheck,
-    /// With the report's `served_through`.
-    ReportOfTables(Box<Report>, Box<Evidence>, u64),
+    Retired5,
     /// The receiver's tables may serve.
     Verified,
     /// With the report's `past`, `is_outranked`, `is_idle`, `is_panic_inherited` and `panicked_at`.
     ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, [bool; 3], Option<u64>),
-    /// Like `Confirmed`, with the receiver's new past.
+    /// More than half of all members had the receiver's state, which now has this past.
     ConfirmedWithPast(Past),
     /// The past that the receiver has once this check has repaired it.
     PastOfSource(Option<Past>),
@@ -241,61 +237,29 @@ pub(crate) enum TurnFrame {
 }
 
 impl AuditFrame {
-    /// Returns the frame with as much of a report as the leader's release can read.
-    pub(super) fn of_report(mut report: Box<Report>, subject: Subject, version: Version) -> Self {
+    pub(super) fn of_report(mut report: Box<Report>) -> Self {
         let evidence = Box::new(report.evidence.unwrap_or_default());
         let past = report.past.take();
         let panicked_at = report.panicked_at;
         let of_subject = report.is_panic_inherited || report.is_recomputed;
         let flags = [report.is_outranked, report.is_idle, of_subject];
-        // Release 0.1.5 counts the other party to a dispute as serving, so a restart must not lose it.
-        let served_through = match report.served_through() {
-            1.. if report.started_suspended => Report::SERVING,
-            slot => slot,
-        };
-        match (version, subject) {
-            (Version::Pasts, _) => Self::ReportWithPast(report, evidence, past, flags, panicked_at),
-            (Version::Evidence, Subject::Tables) => {
-                Self::ReportOfTables(report, evidence, served_through)
-            }
-            (Version::Evidence, Subject::App) => Self::ReportWithEvidence(report, evidence),
-            (Version::Reports | Version::Unaudited, _) => Self::Report(report),
-        }
+        Self::ReportWithPast(report, evidence, past, flags, panicked_at)
     }
 
     pub(super) fn into_report(self) -> Option<Report> {
-        match self {
-            Self::Report(report) => Some(*report),
-            Self::ReportWithEvidence(report, evidence) => {
-                Some(Report { evidence: Some(*evidence), ..*report })
-            }
-            Self::ReportOfTables(report, evidence, served_through) => {
-                // Release 0.1.5 says that all suspended tables serve.
-                let is_credible = report.was_confirmed || !evidence.is_suspended;
-                let was_confirmed = served_through == Report::SERVING && is_credible;
-                Some(Report { evidence: Some(*evidence), was_confirmed, ..*report })
-            }
-            Self::ReportWithPast(report, evidence, past, flags, panicked_at) => {
-                let [is_outranked, is_idle, is_panic_inherited] = flags;
-                Some(Report {
-                    evidence: Some(*evidence),
-                    past,
-                    is_outranked,
-                    is_idle,
-                    panicked_at,
-                    is_panic_inherited,
-                    ..*report
-                })
-            }
-            Self::Confirmed
-            | Self::ConfirmedWithPast(_)
-            | Self::PastOfSource(_)
-            | Self::Turn(_)
-            | Self::Skip(_)
-            | Self::Opinion(_)
-            | Self::Recheck
-            | Self::Verified => None,
-        }
+        let Self::ReportWithPast(report, evidence, past, flags, panicked_at) = self else {
+            return None;
+        };
+        let [is_outranked, is_idle, is_panic_inherited] = flags;
+        Some(Report {
+            evidence: Some(*evidence),
+            past,
+            is_outranked,
+            is_idle,
+            panicked_at,
+            is_panic_inherited,
+            ..*report
+        })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -326,7 +290,7 @@ mod tests {
         let field = FieldDigest { path: number, form: number, portable: digest, exact: digest };
         let fields = vec![field; count];
         let fingerprint = Fingerprint { program: Some(5), schema: Some(6), explicit: None, fields };
-        AuditFrame::Report(Box::new(Report {
+        AuditFrame::of_report(Box::new(Report {
             fingerprint: Some(fingerprint),
             provenance: Provenance::Lossy,
             is_diverged: true,
@@ -340,7 +304,7 @@ mod tests {
     #[test]
     fn layout_is_pinned_and_limited() {
         let bytes = frame(7, 1).encode();
-        assert_eq!(bytes, [0, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9, 1, 4]);
+        assert_eq!(bytes[..20], [7, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9, 1, 4]);
         assert!((0..bytes.len()).all(|len| AuditFrame::decode(&bytes[..len]).is_none()));
 
         let evidence = Evidence {
@@ -351,11 +315,7 @@ mod tests {
             replayed: Some(4),
             is_upgraded: true,
         };
-        let bytes = AuditFrame::ReportWithEvidence(Box::default(), Box::new(evidence)).encode();
-        assert_eq!(bytes, [3, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1]);
         assert_eq!(AuditFrame::Recheck.encode(), [4]);
-        let bytes = AuditFrame::ReportOfTables(Box::default(), Box::new(evidence), 9).encode();
-        assert_eq!(bytes, [5, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 9]);
         assert_eq!(AuditFrame::Verified.encode(), [6]);
 
         let mut past = Past::default();

@@ -159,7 +159,6 @@ pub(crate) struct Standing {
     is_panic_inherited: bool,
     /// The last slot whose commands another program may have answered before this start.
     foreign_through: Slot,
-    started_suspended: bool,
     /// See [`Report::is_recomputed`].
     is_recomputed: bool,
     answer: Option<Answer>,
@@ -171,8 +170,7 @@ impl Standing {
     /// Starts an incarnation whose stored state includes `restored`.
     pub(crate) fn new(subject: Subject, findings: Findings, restored: Slot) -> Self {
         let is_unverified = subject == Subject::Tables;
-        let started_suspended = findings.is_suspended;
-        Self { subject, findings, restored, is_unverified, started_suspended, ..Self::default() }
+        Self { subject, findings, restored, is_unverified, ..Self::default() }
     }
 
     /// Takes the record of an earlier incarnation. Returns whether the replay must reproduce it.
@@ -534,7 +532,6 @@ impl Standing {
             panicked_at: self.unconfirmed_panic.map(Slot::number),
             is_panic_inherited: self.is_panic_inherited,
             is_recomputed: self.is_recomputed,
-            started_suspended: self.started_suspended,
         }
     }
 
@@ -583,7 +580,6 @@ impl Standing {
     fn end_dispute(&mut self) {
         self.findings.is_suspended = false;
         self.findings.is_outranked = false;
-        self.started_suspended = false;
         self.impasse = None;
     }
 

@@ -8,7 +8,7 @@
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Slot, Time};
 
-use super::{Audit, Group, Output, Version};
+use super::{Audit, Group, Output};
 
 #[derive(Debug)]
 pub(super) struct Wait {
@@ -23,7 +23,7 @@ pub(super) struct Wait {
 /// Returns whether no check can take place under the current leader, because of the releases that
 /// the members run, or because there is only one.
 fn is_never_compared(group: &impl Group) -> bool {
-    let omits = |peer| group.version(peer) == Some(Version::Unaudited);
+    let omits = |peer| group.is_audited(peer) == Some(false);
     if group.leads() {
         group.peers().iter().copied().all(omits)
     } else {

@@ -16,7 +16,7 @@ pub(crate) enum Body {
     Applied { progress: Progress, read: u64 },
 }
 
-/// Follows the body. Release 0.1.7 sends none, and ignores it.
+/// Follows the body.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub(crate) enum Trailer {
     /// After a report: the tables that a copy would replace.
@@ -97,11 +97,21 @@ impl SkipFrame {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::equal_states::audit::Past;
+    use crate::equal_states::copies::Basis;
 
     #[test]
-    fn layout_is_pinned_and_a_reader_of_only_the_body_ignores_the_trailer() {
+    fn layout_is_pinned() {
         let body = Body::Applied { progress: Progress { applied: 5, last_panic: 4 }, read: 6 };
-        let claim = Box::new(Claim { digest: Some(9), is_unchecked: true, ..Claim::assumed() });
+        let claim = Box::new(Claim {
+            basis: Basis::Confirmed,
+            past: Past::default(),
+            is_in_doubt: false,
+            is_unverified: false,
+            is_unchecked: true,
+            is_chosen: false,
+            digest: Some(9),
+        });
         for (trailer, tail) in [
             (None, &[][..]),
             (Some(Trailer::Claim(claim)), &[0, 2, 0, 0, 0, 1, 0, 1, 9]),
@@ -111,7 +121,6 @@ mod tests {
             let frame = SkipFrame { body: body.clone(), trailer };
             let bytes = frame.encode();
             assert_eq!(bytes, [&[2, 5, 4, 6], tail].concat());
-            assert_eq!(postcard::from_bytes(&bytes), Ok(body.clone()));
             assert_eq!(SkipFrame::decode(&bytes), Some(frame));
         }
         assert_eq!(SkipFrame::decode(&[2, 5, 4, 6, 2]), None);

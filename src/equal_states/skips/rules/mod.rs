@@ -29,7 +29,7 @@ use self::log::Log;
 pub(crate) use self::note::{Note, Progress, Start};
 pub(crate) use self::remedy::Remedy;
 use self::source::{Response, Trail};
-use crate::equal_states::copies::{Claim, Reason, may_replace};
+use crate::equal_states::copies::Claim;
 use crate::equal_states::ids::NodeClient;
 
 /// What a replica knows about its group, and about its own tables.
@@ -59,8 +59,8 @@ struct Answer {
     client: u64,
     progress: Progress,
     read: u64,
-    /// The panic for which it offers its tables. `None` from release 0.1.7, which offers them to all.
-    offered: Option<u64>,
+    /// The panic for which it offers its tables, or zero.
+    offered: u64,
 }
 
 /// A peer's last report.
@@ -77,7 +77,7 @@ struct Waiter {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) skipped: Vec<u32>,
-    /// Whether any other panic is undone at once, as beside release 0.1.6. Rule H22.
+    /// Whether any other panic is undone at once. Rule H22.
     pub(crate) undoes_panics: bool,
 }
 
@@ -288,14 +288,8 @@ impl Skips {
         members: &impl Members,
         slot: Slot,
     ) -> impl Iterator<Item = (ReplicaId, u64)> {
-        let is_source = move |(id, answer): &(ReplicaId, Answer)| {
-            if let Some(offered) = answer.offered {
-                return offered == slot.number();
-            }
-            let own = self.claim(members, slot);
-            may_replace(Reason::Panic { slot, own: &own, source: &own.infer(*id) })
-        };
-        self.ahead(members, slot).filter(is_source).map(|(id, answer)| (id, answer.read))
+        let offers = self.ahead(members, slot).filter(move |(_, own)| own.offered == slot.number());
+        offers.map(|(id, answer)| (id, answer.read))
     }
 
     /// Returns what can end the wait now. Rule H25.
@@ -372,9 +366,9 @@ impl Skips {
         let from = NodeClient(client).member();
         let is_panic = frame.is_panic();
         let (claim, offered) = match frame.trailer {
-            Some(Trailer::Claim(claim)) => (Some(*claim), None),
-            Some(Trailer::Offer(slot)) => (None, Some(slot)),
-            Some(Trailer::Denial) | None => (None, None),
+            Some(Trailer::Claim(claim)) => (Some(*claim), 0),
+            Some(Trailer::Offer(slot)) => (None, slot),
+            Some(Trailer::Denial) | None => (None, 0),
         };
 
         match frame.body {
@@ -402,8 +396,8 @@ impl Skips {
                     is_denial: !is_panic,
                 };
                 self.waiters.insert(from, waiter);
-                if is_ahead && is_panic {
-                    return self.answer_panic(members, slot, &report, claim);
+                if is_ahead && let Some(claim) = claim {
+                    return self.answer_panic(members, slot, &report, &claim);
                 }
             }
         }

@@ -132,10 +132,8 @@ impl Skips {
         members: &impl Members,
         slot: Slot,
         report: &Report,
-        claim: Option<Claim>,
+        asker: &Claim,
     ) -> Response {
-        let knows_offers = claim.is_some();
-        let asker = &claim.unwrap_or_else(Claim::assumed);
         let own = self.claim(members, slot);
         if may_replace(Reason::Panic { slot, own: asker, source: &own }) {
             return Response { answer: Some(self.offer(slot)), ..Response::default() };
@@ -156,17 +154,14 @@ impl Skips {
         let stays_silent = (suspends || own.is_in_doubt) && !own.is_chosen;
         let may_deny = stays_silent && slot.number() > self.trail.shared_through;
         let answer = if may_deny && (has_shown_nothing || is_outvoted) {
-            Some(self.denial(slot, report.round))
+            self.denial(slot, report.round)
         } else if suspends || own.is_in_doubt {
             // This takes back an earlier answer, which would keep an operator's order waiting.
-            Some(SkipFrame {
-                body: Body::Waiting { slot: slot.number(), report: None },
-                trailer: None,
-            })
+            SkipFrame { body: Body::Waiting { slot: slot.number(), report: None }, trailer: None }
         } else {
-            knows_offers.then(|| self.refusal(slot))
+            self.refusal(slot)
         };
-        Response { suspends, differs: own.differs_from(asker), answer }
+        Response { suspends, differs: own.differs_from(asker), answer: Some(answer) }
     }
 
     /// Says that the command stands, but vouches for no slot and offers no tables.
@@ -176,7 +171,7 @@ impl Skips {
         SkipFrame { body, trailer: Some(Trailer::Offer(0)) }
     }
 
-    /// Returns the report of a replica whose tables panic, which release 0.1.7 understands too.
+    /// Returns the report of a replica whose tables panic, marked as a denial.
     fn denial(&self, slot: Slot, round: u32) -> SkipFrame {
         let report = Report {
             sender: self.own,

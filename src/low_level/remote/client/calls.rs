@@ -89,10 +89,6 @@ impl Link {
         self.sent.len() > self.waits
     }
 
-    fn has_patience(&self) -> bool {
-        self.welcome.is_some_and(|welcome| welcome.has_patience)
-    }
-
     fn first_due(&self) -> Option<Instant> {
         self.sent.values().map(|in_flight| in_flight.due).min()
     }
@@ -295,9 +291,7 @@ impl Calls {
     /// Takes the link that the client is leaving, if its node is still working on a request.
     pub(crate) fn detach(&mut self, now: Instant) -> Option<Link> {
         let attempt = self.timeouts.attempt;
-        self.link.take_if(|link| {
-            link.has_patience() && link.is_awaited() && link.overdue_at(attempt) > Some(now)
-        })
+        self.link.take_if(|link| link.is_awaited() && link.overdue_at(attempt) > Some(now))
     }
 
     /// Processes bytes from a detached link, or with `None` its end. Returns it unless it is done.
@@ -339,8 +333,8 @@ impl Calls {
         let leaves = link.leaves_at.map(|limit| match link.first_due() {
             _ if !link.is_awaited() => now,
             // A request that is slow can be answered after the link is detached.
-            Some(due) if link.has_patience() => limit.min(due),
-            Some(_) | None => limit,
+            Some(due) => limit.min(due),
+            None => limit,
         });
         link.overdue_at(self.timeouts.attempt).into_iter().chain(leaves).min()
     }
@@ -422,16 +416,10 @@ impl Calls {
                 (Operation::Command(Some(*name), payload.clone()), attempt)
             }
             CallKind::Open(session, ttl) => (Operation::Open(*session, *ttl), None),
-            CallKind::Close(session) if self.welcome().is_some_and(|node| node.can_close) => {
-                (Operation::Close(*session), attempt)
-            }
-            CallKind::Close(_) => {
-                // A newer node may already have proposed it.
-                let unsupported = ClientError::Rejected(Rejection::CloseUnsupported);
-                let error = call.uncertainty.map_or(unsupported, ClientError::Unknown);
-                return self.finish(call, Err(error));
-            }
-            CallKind::Attempt(_, operation, patience) if self.can_route(operation) => {
+            CallKind::Close(session) => (Operation::Close(*session), attempt),
+            CallKind::Attempt(_, operation, patience)
+                if self.welcome().is_some_and(|node| node.can_route) =>
+            {
                 (operation.clone(), *patience)
             }
             CallKind::Attempt(..) => {
@@ -459,11 +447,6 @@ impl Calls {
         self.send(operation, left, patience, Sent::Call(call), now);
     }
 
-    fn can_route(&self, operation: &Operation) -> bool {
-        self.welcome()
-            .is_some_and(|node| node.can_route && (node.has_versions || !operation.is_versioned()))
-    }
-
     /// A request with a `patience` can go to another node after that long.
     fn send(
         &mut self,
@@ -486,10 +469,8 @@ impl Calls {
         }
 
         let first_limit = patience.map_or(left, |patience| patience.min(left));
-        // An older node cannot say that it is working, so it gets only the patience, as its timeout.
-        let timeout = if link.has_patience() { left } else { first_limit };
-        let patience = patience.filter(|_| link.has_patience()).map(|_| first_limit);
-        let request = Request { number, timeout, patience, group, operation };
+        let patience = patience.map(|_| first_limit);
+        let request = Request { number, timeout: left, patience, group, operation };
         wire::encode(&mut link.out, &Frame::Request(request));
 
         let due = after(now, first_limit.saturating_add(LATE_MAX));
@@ -508,6 +489,9 @@ impl Calls {
                 Frame::Welcome(welcome) if link.welcome.is_none() => {
                     if (welcome.cluster, welcome.group) != (link.hello.cluster, link.hello.group) {
                         return Err(ProtocolError::WrongCluster);
+                    }
+                    if welcome.is_outdated {
+                        return Err(ProtocolError::Outdated(welcome.replica));
                     }
                     link.assembler.set_frame_max(link.hello.frame_max as usize);
                     link.welcome = Some(welcome);
@@ -545,7 +529,7 @@ impl Calls {
                     link.waits = 0;
                     self.requeue_unaccepted(sent);
                 }
-                Frame::Working if link.has_patience() => link.working_at = Some(now),
+                Frame::Working if link.welcome.is_some() => link.working_at = Some(now),
                 Frame::Welcome(_)
                 | Frame::Hello(_)
                 | Frame::Request(_)

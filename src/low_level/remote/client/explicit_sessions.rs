@@ -49,7 +49,6 @@ impl<M: StateMachine> RemoteClient<M> {
     /// # Errors
     ///
     /// As [`RemoteClient::execute`]; it is always safe to close again.
-    /// [`Rejection::CloseUnsupported`] if the connected node runs an older release.
     pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
         self.change_session(Kind::CloseSession, session, CallKind::Close(session)).await
     }

@@ -23,7 +23,7 @@ pub struct RemoteOptions {
     /// s.
     pub request_timeout: Duration,
     /// How long to wait for a node that is silent or makes no headway, before trying another. It does
-    /// not limit a slow query or command, except on a node of release 0.1.7 or earlier. Keep it longer
+    /// not limit a slow query or command. Keep it longer
     /// than an election, or calls move from node to node while there is no leader. Default 2 s, which
     /// grows to at most 16 s while the network or the disks are slow.
     /// The client leaves sooner if the node greets no new link and another names a different leader.

@@ -191,10 +191,8 @@ impl Server {
             requests_max: u32::try_from(self.options.requests_max).unwrap_or(u32::MAX),
             replica: self.identity.replica,
             leader,
-            can_close: true,
             can_route: self.executor.can_route(),
-            has_versions: self.executor.can_route(),
-            has_patience: true,
+            is_outdated: false,
         }
     }
 

@@ -3,7 +3,6 @@
 use super::*;
 
 const SESSION: SessionId = SessionId::new(0xabcd);
-const NEWER: Welcome = Welcome { can_close: true, ..WELCOME };
 
 fn in_session() -> CallKind {
     let request = RequestNumber::new(5);
@@ -12,11 +11,11 @@ fn in_session() -> CallKind {
     CallKind::InSession(name, Payload::one(Bytes::from_static(b"set")))
 }
 
-/// Starts a new link to a node that sends `welcome`, and returns the requests sent on it.
-fn reconnect(client: &mut Harness, welcome: Welcome) -> Vec<Request> {
+/// Starts a new link, and returns the requests sent on it.
+fn reconnect(client: &mut Harness) -> Vec<Request> {
     client.calls.end();
     client.calls.begin(HELLO);
-    client.receive(&Frame::Welcome(welcome)).unwrap();
+    client.receive(&Frame::Welcome(WELCOME)).unwrap();
     client.sent()
 }
 
@@ -31,39 +30,29 @@ fn close_and_its_feature_bit_have_the_documented_bytes() {
     assert_eq!(wire::decode(bytes_of(&close).slice(LENGTH_BYTES..)), Ok(close));
 
     let mut body = bytes_of(&Frame::Welcome(WELCOME))[LENGTH_BYTES..].to_vec();
-    body[12] = 1;
-    assert_eq!(bytes_of(&Frame::Welcome(NEWER))[LENGTH_BYTES..], body);
+    assert_eq!(body[12] & 1, 1);
     // Unknown features are ignored.
-    for (features, welcome) in [(0xe3, NEWER), (0xe2, WELCOME)] {
-        body[12] = features;
-        assert_eq!(wire::decode(body.clone().into()), Ok(Frame::Welcome(welcome)));
-    }
+    body[12] |= 0xe2;
+    assert_eq!(wire::decode(body.into()), Ok(Frame::Welcome(WELCOME)));
 }
 
 #[test]
-fn close_is_never_sent_to_a_node_that_does_not_announce_it() {
+fn close_is_repeated_on_each_new_link() {
     let mut client = Harness::new();
-    let (_, mut refused) = client.push(CallKind::Close(SESSION));
-    assert_eq!(reconnect(&mut client, WELCOME), []);
-    let unsupported = ClientError::Rejected(Rejection::CloseUnsupported);
-    assert_eq!(refused.try_recv().unwrap(), Err(unsupported));
-
-    let (_, mut uncertain) = client.push(CallKind::Close(SESSION));
+    let _close = client.push(CallKind::Close(SESSION));
     for _ in 0..2 {
-        assert_eq!(reconnect(&mut client, NEWER)[0].operation, Operation::Close(SESSION));
+        assert_eq!(reconnect(&mut client)[0].operation, Operation::Close(SESSION));
     }
-    assert_eq!(reconnect(&mut client, WELCOME), []);
-    assert_eq!(uncertain.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
 }
 
 #[test]
 fn open_is_retried_only_if_it_was_certainly_not_proposed() {
     let mut client = Harness::new();
     let (_, mut opened) = client.push(CallKind::Open(SESSION, SessionTtl::from_millis(1000)));
-    let first = reconnect(&mut client, WELCOME).remove(0);
+    let first = reconnect(&mut client).remove(0);
     client.receive(&answer(first.number, Err(no_leader()))).unwrap();
-    assert_eq!(reconnect(&mut client, WELCOME)[0].operation, first.operation);
-    assert_eq!(reconnect(&mut client, WELCOME), []);
+    assert_eq!(reconnect(&mut client)[0].operation, first.operation);
+    assert_eq!(reconnect(&mut client), []);
     assert_eq!(opened.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
 }
 
@@ -72,13 +61,13 @@ fn command_is_retried_under_its_name_and_never_moves_to_another_session() {
     let unknown = ClientError::Rejected(Rejection::SessionUnknown);
     let mut client = Harness::new();
     let (_, mut rejected) = client.push(in_session());
-    let first = reconnect(&mut client, WELCOME).remove(0);
+    let first = reconnect(&mut client).remove(0);
     client.receive(&answer(first.number, Err(unknown.clone()))).unwrap();
     assert_eq!(rejected.try_recv().unwrap(), Err(unknown.clone()));
 
     let (_, mut lost) = client.push(in_session());
     assert_eq!(client.sent().len(), 1);
-    let again = reconnect(&mut client, WELCOME).remove(0);
+    let again = reconnect(&mut client).remove(0);
     assert_eq!(again.operation, first.operation);
     client.receive(&answer(again.number, Err(unknown))).unwrap();
     assert_eq!(lost.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::SessionLost)));

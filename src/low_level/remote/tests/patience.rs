@@ -4,13 +4,12 @@ use super::*;
 use crate::low_level::remote::RemoteOptions;
 
 const SECOND: Duration = Duration::from_secs(1);
-const PATIENT: Welcome = Welcome { has_patience: true, ..WELCOME };
 
-fn linked_client(welcome: Welcome) -> Harness {
+fn linked_client() -> Harness {
     let mut client = Harness::new();
     client.calls = Calls::new(Timeouts::of(&RemoteOptions::new(CLUSTER)));
     client.calls.begin(HELLO);
-    client.receive(&Frame::Welcome(welcome)).unwrap();
+    client.receive(&Frame::Welcome(WELCOME)).unwrap();
     client
 }
 
@@ -43,13 +42,12 @@ fn golden_frames_with_a_patience() {
         assert_eq!(bytes_of(&frame)[LENGTH_BYTES..], *body);
         assert_eq!(wire::decode(Bytes::from_static(body)), Ok(frame));
     }
-    assert_eq!(bytes_of(&Frame::Welcome(PATIENT))[LENGTH_BYTES + 12], 16);
+    assert_eq!(bytes_of(&Frame::Welcome(WELCOME))[LENGTH_BYTES + 12] & 16, 16);
 }
 
 #[test]
-fn older_node_gets_the_patience_as_its_timeout() {
-    assert_eq!(linked_client(PATIENT).limits_of_next_read(), (5 * SECOND, Some(2 * SECOND)));
-    assert_eq!(linked_client(WELCOME).limits_of_next_read(), (2 * SECOND, None));
+fn read_has_all_its_time_and_the_patience_of_one_attempt() {
+    assert_eq!(linked_client().limits_of_next_read(), (5 * SECOND, Some(2 * SECOND)));
 }
 
 #[test]
@@ -60,7 +58,7 @@ fn node_says_that_it_is_working_only_while_it_is_alive_and_was_asked_to() {
         assert_eq!(conn.next(), Ok(Some(request)));
         conn.needs_ticks()
     };
-    assert!(!accept(request(1, b"")), "an older client would close the link");
+    assert!(!accept(request(1, b"")), "the request has no patience");
     assert!(accept(Request { patience: Some(SECOND), ..request(2, b"") }));
 
     let frames = [true, true, false, true].map(|is_alive| {
@@ -74,17 +72,11 @@ fn node_says_that_it_is_working_only_while_it_is_alive_and_was_asked_to() {
 }
 
 #[test]
-fn client_leaves_a_frozen_node_as_soon_as_an_older_one() {
-    for welcome in [WELCOME, PATIENT] {
-        let mut client = linked_client(welcome);
-        let _read = client.read();
-        client.sent();
-        assert_eq!(client.calls.leaves_at(client.now), Some(client.now + SECOND * 5 / 2));
-    }
-
-    let mut client = linked_client(PATIENT);
+fn client_leaves_a_node_that_stops_saying_that_it_is_working() {
+    let mut client = linked_client();
     let _read = client.read();
     client.sent();
+    assert_eq!(client.calls.leaves_at(client.now), Some(client.now + SECOND * 5 / 2));
     client.hear_working(3 * SECOND);
     assert_eq!(client.calls.leaves_at(client.now), Some(client.now + 2 * SECOND));
 
@@ -94,7 +86,7 @@ fn client_leaves_a_frozen_node_as_soon_as_an_older_one() {
 
 #[test]
 fn slow_query_does_not_make_the_client_more_patient() {
-    let mut client = linked_client(PATIENT);
+    let mut client = linked_client();
     let _read = client.read();
     let number = client.sent()[0].number;
     client.hear_working(3 * SECOND);
@@ -106,7 +98,7 @@ fn slow_query_does_not_make_the_client_more_patient() {
 #[test]
 fn slow_query_stays_on_the_link_that_the_client_leaves_unless_that_fails() {
     for is_answered in [true, false] {
-        let mut client = linked_client(PATIENT);
+        let mut client = linked_client();
         let (_, mut slow) = client.read();
         let _cheap = client.read();
         let sent = client.sent();

@@ -94,7 +94,7 @@ fn routed_frames_round_trip_with_their_codes() {
         body
     };
 
-    assert_eq!(round_trip(Frame::Welcome(Welcome { can_route: true, ..WELCOME }))[12], 4);
+    assert_eq!(round_trip(Frame::Welcome(Welcome { can_route: true, ..WELCOME }))[12], 0b1_1101);
     for frame in frames() {
         let Frame::Request(request) = frame else { continue };
         let body = round_trip(Frame::Request(Request { group: Some(GROUP), ..request }));
@@ -114,7 +114,7 @@ fn shared_link_is_left_only_when_no_group_is_served() {
     let mut client = Harness::new();
     let (_, mut answered) = client.push(attempt());
     client.link();
-    assert!(client.sent().is_empty(), "an older node would close the link");
+    assert!(client.sent().is_empty(), "a node without groups would close the link");
     assert_eq!(answered.try_recv(), Some(rejected(Rejection::NotRouted)));
 
     client.calls.end();

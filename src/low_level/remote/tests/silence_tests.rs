@@ -199,7 +199,7 @@ fn limit_after(outcome: Result<&'static [u8], ClientError>, idle: Duration) -> D
 
     client.now += idle;
     let _read = client.read();
-    client.sent()[0].timeout
+    client.sent()[0].patience.unwrap()
 }
 
 #[test]

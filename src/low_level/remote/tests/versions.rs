@@ -33,20 +33,16 @@ fn golden_versioned_frames_round_trip() {
 }
 
 #[test]
-fn client_sends_waits_beside_its_requests_and_none_to_an_older_node() {
-    for (has_versions, sent) in [(true, 5 + 2), (false, 2)] {
-        let mut client = Harness::new();
-        let _waits =
-            [(); 5].map(|()| client.push(CallKind::Attempt(GROUP, Operation::Wait(VERSION), None)));
-        let _commands = [(); 3].map(|()| client.command());
+fn client_sends_waits_beside_its_requests() {
+    let mut client = Harness::new();
+    let _waits =
+        [(); 5].map(|()| client.push(CallKind::Attempt(GROUP, Operation::Wait(VERSION), None)));
+    let _commands = [(); 3].map(|()| client.command());
 
-        client.calls.begin(HELLO);
-        client.calls.out().unwrap().clear();
-        client
-            .receive(&Frame::Welcome(Welcome { can_route: true, has_versions, ..WELCOME }))
-            .unwrap();
-        assert_eq!(client.sent().len(), sent);
-    }
+    client.calls.begin(HELLO);
+    client.calls.out().unwrap().clear();
+    client.receive(&Frame::Welcome(Welcome { can_route: true, ..WELCOME })).unwrap();
+    assert_eq!(client.sent().len(), 5 + 2);
 }
 
 #[test]

@@ -11,7 +11,7 @@
  *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean, transport: ?string}} NodeReport
  * @typedef {{to: number, works: boolean, round_trip_us: ?number}} Link
  * @typedef {{id: number, address: string, is_voter: boolean, is_voting: boolean, is_connected: boolean,
- *   is_earlier_release: boolean, silence: ?string, round_trip_us: ?number, behind: ?number,
+ *   silence: ?string, round_trip_us: ?number, behind: ?number,
  *   known: ?{machine: number}, report: ?NodeReport, links: Link[],
  *   absence: ?{duration_ms: number, is_lower_bound: boolean}}} Member
  * @typedef {{group: number, kind: string, voters: number[], is_unavailable: boolean, problem: string}} Group
@@ -168,7 +168,7 @@ function size(bytes) {
 
 /** @param {Member} member */
 function isUp(member) {
-  return member.report ? member.report.health.ready : member.is_earlier_release && member.is_connected;
+  return member.report ? member.report.health.ready : false;
 }
 
 /** @param {Survey} survey @returns {Value} */
@@ -354,7 +354,7 @@ function links(member) {
 function memberRow(member, survey) {
   const { id, address, report, known, behind, round_trip_us } = member;
   const role = id === survey.leader ? "Leader" : member.is_voter ? "Voter" : "Observer";
-  const release = report?.status.release ?? (member.is_earlier_release ? "0.1.4 or earlier" : UNKNOWN.text);
+  const release = report?.status.release ?? UNKNOWN.text;
   const share = report ? { text: formatNumber(report.replicas), note: `leads ${formatNumber(report.leads)}` } : UNKNOWN;
 
   return [

@@ -19,7 +19,6 @@ use paxos_core::trace::Event;
 use paxos_core::value::Command;
 
 use self::log_time::{LogTime, Sample, Stamp};
-use crate::runtime::driver::links::upgrade::CLOCKS;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::shared::Shared;
 use crate::runtime::status::ClockStatus;
@@ -120,13 +119,10 @@ impl ClockWatch {
         peer: ReplicaId,
     ) {
         self.sent.remove(&peer);
-        if !links.releases().knows(peer, CLOCKS) {
-            self.time.retain(|other| other != peer);
-        }
         self.send_reading(env, replica, links, peer, env.clock.now());
     }
 
-    /// Sends a reading to a peer that understands it, unless one was sent recently.
+    /// Sends a reading to a peer that has announced itself, unless one was sent recently.
     pub(super) fn send_reading(
         &mut self,
         env: &Env,
@@ -137,7 +133,7 @@ impl ClockWatch {
     ) {
         let sent_at = self.sent.get(&to);
         let is_recent = sent_at.is_some_and(|at| now.since(*at) < READING_INTERVAL);
-        if is_recent || !links.releases().knows(to, CLOCKS) {
+        if is_recent || !links.releases().has_announced(to) {
             return;
         }
 

@@ -12,7 +12,7 @@ use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, Subject, Version,
+    Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, Subject,
 };
 use crate::runtime::driver::leadership::Verdict;
 use crate::runtime::driver::links::upgrade::AUDITS;
@@ -61,13 +61,13 @@ impl Comparisons {
     pub(super) fn is_audited_with(&self, deps: &Deps<'_>, peers: &[ReplicaId]) -> bool {
         let mut others = peers.iter().copied().chain(deps.env.leader.map(Ballot::leader));
         deps.env.audit_subject().is_some()
-            && others.all(|id| self.view(deps).version(id) > Some(Version::Unaudited))
+            && others.all(|id| self.view(deps).is_audited(id) == Some(true))
     }
 
     /// Records the slot from which this node has run beside a release without audits.
     pub(crate) fn note_unaudited_peer(deps: &Deps<'_>, peer: ReplicaId) {
         if let Some(audit) = deps.env.shared.audit.get()
-            && deps.links.releases().lacks(peer, AUDITS)
+            && deps.links.releases().omits(peer, AUDITS)
             && audit.change(|standing| standing.on_unaudited_peer(deps.replica.committed()))
         {
             // If this fails, the next snapshot tries again and reports the error.

@@ -13,7 +13,6 @@ use super::{Comparisons, Deps};
 use crate::base::problem::Problem;
 use crate::equal_states::audit::{Audit, Mismatch, Outcome};
 use crate::runtime::driver::Env;
-use crate::runtime::driver::links::upgrade::DIGESTS;
 use crate::runtime::history::HistoryConflict;
 use crate::runtime::mailbox::SlotDigest;
 use crate::runtime::status::{ComparisonStatus, Difference};
@@ -44,7 +43,7 @@ impl Comparisons {
         self.digests.record_own(slot_digest.slot, slot_digest.digest);
         for index in 0..deps.replica.peers().len() {
             let peer = deps.replica.peers()[index];
-            if deps.links.releases().knows(peer, DIGESTS) {
+            if deps.links.releases().has_announced(peer) {
                 let asks = self.digests.received(peer, slot_digest.slot).is_none();
                 Self::send_digest(deps, peer, slot_digest, asks);
             }

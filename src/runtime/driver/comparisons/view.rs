@@ -7,10 +7,10 @@ use paxos_core::ids::{Incarnation, ReplicaId, Slot};
 use paxos_core::replica::Replica;
 
 use super::{Comparisons, Deps};
-use crate::equal_states::audit::{Group, Timeouts, Version};
+use crate::equal_states::audit::{Group, Timeouts};
 use crate::equal_states::copies::Claim;
 use crate::equal_states::skips::Members;
-use crate::runtime::driver::links::upgrade::{EVIDENCE, PASTS, TABLE_AUDITS, audit_feature};
+use crate::runtime::driver::links::upgrade::audit_feature;
 use crate::runtime::driver::{Env, Links, ProgressTracker, Snapshots, client_id};
 
 /// Clients count as using one member if it takes this share of the batches of requests.
@@ -72,17 +72,12 @@ impl Group for View<'_> {
             .filter_map(|peer| Some((peer, self.links.incarnation_of(peer)?)))
     }
 
-    fn version(&self, id: ReplicaId) -> Option<Version> {
-        let knows = |feature| id == self.env.id || self.links.releases().knows(id, feature);
-        if !knows(audit_feature(self.env)) {
-            self.links.releases().omits(id, audit_feature(self.env)).then_some(Version::Unaudited)
-        } else if knows(PASTS) {
-            Some(Version::Pasts)
-        } else if knows(EVIDENCE) || knows(TABLE_AUDITS) {
-            Some(Version::Evidence)
-        } else {
-            Some(Version::Reports)
+    fn is_audited(&self, id: ReplicaId) -> Option<bool> {
+        let releases = self.links.releases();
+        if id == self.env.id {
+            return Some(true);
         }
+        releases.has_announced(id).then(|| releases.knows(id, audit_feature(self.env)))
     }
 
     fn committed(&self) -> Slot {

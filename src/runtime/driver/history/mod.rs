@@ -6,7 +6,6 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::message::{Body, Message};
 use paxos_core::replica::Replica;
 
-use crate::runtime::driver::links::upgrade::HISTORY;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::history::{HistoryCheck, HistoryConflict, HistoryFrame};
 use crate::runtime::wire::frame::HostFrame;
@@ -22,16 +21,16 @@ impl HistoryCheck {
         links: &mut Links,
         is_periodic: bool,
     ) -> bool {
-        let verified_now = !self.is_verified() && self.has_support(env, replica, links);
+        let verified_now = !self.is_verified() && self.has_support(env, replica);
         if verified_now {
             self.set_verified();
         }
 
         let mut unannounced = Vec::new();
         for peer in links.connected() {
-            if links.releases().knows(peer, HISTORY) {
+            if links.releases().has_announced(peer) {
                 self.tend(peer, is_periodic);
-            } else if is_periodic && !self.is_verified() && !links.releases().lacks(peer, HISTORY) {
+            } else if is_periodic && !self.is_verified() {
                 unannounced.push(peer);
             }
         }
@@ -41,7 +40,7 @@ impl HistoryCheck {
         }
 
         for (peer, frame) in self.take_frames() {
-            if links.releases().knows(peer, HISTORY) {
+            if links.releases().has_announced(peer) {
                 links.reply(env, peer, &HostFrame::History { origin: env.incarnation, frame });
             }
         }
@@ -51,16 +50,14 @@ impl HistoryCheck {
 
     /// Returns whether a quorum, or a leader that has one, has the same history as this node. Rule
     /// H5.
-    fn has_support(&self, env: &Env, replica: &Replica, links: &Links) -> bool {
+    fn has_support(&self, env: &Env, replica: &Replica) -> bool {
         if !self.has_reached_target() {
             return false;
         }
 
-        // An older release cannot be compared with, and must not block the cluster.
-        let is_old = |peer| links.is_up(peer) && links.releases().lacks(peer, HISTORY);
         let supports = |peer| self.is_supported_by(peer, env.leads);
         if let Some(leader) = env.leader.map(Ballot::leader).filter(|_| !env.leads) {
-            if is_old(leader) || supports(leader) && self.has_verified(leader) {
+            if supports(leader) && self.has_verified(leader) {
                 return true;
             }
             // Followers that agree with each other must not serve beside a leader whose history
@@ -71,7 +68,7 @@ impl HistoryCheck {
         }
 
         replica.memberships().iter().any(|(_, membership)| {
-            let voters = membership.voters_where(|id| id == env.id || is_old(id) || supports(id));
+            let voters = membership.voters_where(|id| id == env.id || supports(id));
             let quorums = membership.quorums();
             quorums.is_accept_quorum(voters) || quorums.is_prepare_quorum(voters)
         })
@@ -99,20 +96,15 @@ impl HistoryCheck {
         Some(StopReason::HistoryDiverged { slot, peers })
     }
 
-    /// Returns whether fetched values and snapshots from `peer` are accepted.
-    pub(super) fn trusts(&self, links: &Links, peer: ReplicaId) -> bool {
-        links.releases().lacks(peer, HISTORY) || self.may_learn_from(peer)
-    }
-
     /// Asks `peer` for whatever H8 still needs before this node may learn from it. The peer's
     /// announcement or report may have been lost, or forgotten when the link was replaced, and an
     /// idle peer does not repeat them.
     pub(super) fn prepare_to_learn_from(&mut self, env: &Env, links: &mut Links, peer: ReplicaId) {
-        if self.trusts(links, peer) {
+        if self.may_learn_from(peer) {
             return;
         }
 
-        if links.releases().knows(peer, HISTORY) {
+        if links.releases().has_announced(peer) {
             self.request_missing_report(peer);
         } else {
             links.announce(env, peer, true);
@@ -120,13 +112,8 @@ impl HistoryCheck {
     }
 
     /// Returns whether `message` carries fetched values that must be dropped. Rule H8.
-    pub(super) fn distrusts_message(
-        &self,
-        links: &Links,
-        from: ReplicaId,
-        message: &Message,
-    ) -> bool {
-        matches!(message.body, Body::Fetched(_)) && !self.trusts(links, from)
+    pub(super) fn distrusts_message(&self, from: ReplicaId, message: &Message) -> bool {
+        matches!(message.body, Body::Fetched(_)) && !self.may_learn_from(from)
     }
 
     pub(super) fn on_history_frame(
@@ -138,7 +125,7 @@ impl HistoryCheck {
     ) {
         // The peer's announcement was lost, and it may be waiting for this node's digest. Ask now,
         // because the next retry can be many election timeouts away.
-        if !links.releases().knows(from, HISTORY) {
+        if !links.releases().has_announced(from) {
             links.announce(env, from, true);
         }
         self.on_frame(from, frame);

@@ -1,18 +1,15 @@
-use paxos_core::value::Level;
-
 use super::*;
-use crate::runtime::driver::tests::{Fixture, PEER, THIRD};
+use crate::runtime::driver::tests::{Fixture, NOW, PEER};
 
 #[test]
-fn peer_is_asked_before_it_is_trusted_unless_its_release_compares_nothing() {
+fn silent_peer_is_asked_and_never_trusted() {
     let mut node = Fixture::follower();
     node.history.set_verified();
-    assert!(!node.history.trusts(&node.links, PEER));
+    node.links.begin_negotiation(&node.env, PEER, NOW);
+    node.links.retry_announcements(&node.env, NOW.after(node.env.config.election_timeout * 100));
+    assert_eq!(node.take_frames().len(), 2, "the question and its repetition");
+
+    assert!(!node.history.may_learn_from(PEER));
     node.history.prepare_to_learn_from(&node.env, &mut node.links, PEER);
     assert!(matches!(node.take_frames()[..], [(PEER, HostFrame::Announce { asks: true, .. })]));
-
-    for (peer, features, is_trusted) in [(PEER, HISTORY, false), (THIRD, 0, true)] {
-        node.links.record_announcement(&node.env, peer, features, Level::known(0), false);
-        assert_eq!(node.history.trusts(&node.links, peer), is_trusted);
-    }
 }

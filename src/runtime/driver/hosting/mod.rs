@@ -75,12 +75,6 @@ impl Hosting {
         self.hosted.as_ref().is_some_and(|hosted| hosted.link.has_notice())
     }
 
-    /// Returns whether the peer is a host of many groups, and so certainly not an old release.
-    pub(super) fn is_host(&self, peer: ReplicaId) -> bool {
-        let mut agreements = self.hosted.iter().flat_map(|hosted| &hosted.agreements);
-        agreements.any(|(id, agreement)| *id == peer && agreement.is_host())
-    }
-
     pub(super) fn memory_bytes(&self) -> Option<usize> {
         self.hosted.as_ref().map(|hosted| hosted.memory_bytes)
     }

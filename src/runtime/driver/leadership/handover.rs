@@ -19,7 +19,6 @@ use super::distance::nearer_voters;
 use super::successor::{Candidate, Reason};
 use super::{Deps, Leadership, Replacement};
 use crate::runtime::driver::leadership::successor::{self};
-use crate::runtime::driver::links::upgrade::FITNESS;
 use crate::runtime::driver::{Condition, Env, Links};
 use crate::runtime::shared::Closing;
 use crate::runtime::switch::GroupLink;
@@ -307,7 +306,7 @@ impl Leadership {
             nearer_rank: self.handover.nearer.iter().position(|nearer| *nearer == id),
             presumed: self.presumed_fitness(deps, id, now),
             confirmed: self.handover.confirmed_fitness(id),
-            needs_no_report: self.needs_no_report(deps.env, deps.links, id),
+            needs_no_report: self.handover.impairment == Some(Impairment::FullDisk),
         };
         let candidates = deps.replica.transfer_candidates().into_iter().map(candidate);
         successor::choose(reason, candidates.collect(), attempt)
@@ -316,7 +315,7 @@ impl Leadership {
     fn presumed_fitness(&self, deps: &Deps<'_>, id: ReplicaId, now: Time) -> Fitness {
         let lifetime = deps.env.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
         let reported = self.report_within(id, lifetime, now).map(|report| report.fitness);
-        if !deps.env.is_hosted || !deps.links.releases().knows(id, FITNESS) {
+        if !deps.env.is_hosted || !deps.links.releases().has_announced(id) {
             return reported.unwrap_or_default();
         }
 
@@ -325,16 +324,6 @@ impl Leadership {
             return Fitness::Fit;
         }
         reported.filter(|fitness| *fitness == Fitness::Limited).unwrap_or(Fitness::Unfit)
-    }
-
-    fn needs_no_report(&self, env: &Env, links: &Links, id: ReplicaId) -> bool {
-        let impairment = self.handover.impairment;
-        let may_serve = impairment != Some(Impairment::NotServing)
-            || env.shared.is_incomplete()
-            || self.verdict.has_kept(id);
-        // An earlier release makes no report. The others get one question to answer first.
-        let makes_none = self.handover.questions.count > 1 && links.releases().lacks(id, FITNESS);
-        impairment == Some(Impairment::FullDisk) || makes_none && may_serve
     }
 
     /// Returns the target for a transfer that names none, or that precedes a shutdown.
@@ -390,7 +379,7 @@ impl Leadership {
         asks: bool,
         condition: Condition,
     ) {
-        if !links.releases().knows(to, FITNESS) {
+        if !links.releases().has_announced(to) {
             return;
         }
 

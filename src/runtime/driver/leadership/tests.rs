@@ -1,7 +1,6 @@
 use paxos_core::value::Level;
 
 use super::*;
-use crate::runtime::driver::links::upgrade::FITNESS;
 use crate::runtime::driver::tests::{Fixture, NOW, PEER};
 use crate::runtime::wire::fitness::Fitness;
 use crate::runtime::wire::frame::HostFrame;
@@ -9,7 +8,7 @@ use crate::runtime::wire::frame::HostFrame;
 #[test]
 fn report_shows_no_state_during_a_copy_and_no_fitness_on_a_full_disk() {
     let mut node = Fixture::follower();
-    node.links.record_announcement(&node.env, PEER, FITNESS, Level::known(0), false);
+    node.links.record_announcement(&node.env, PEER, 0, Level::known(0), false);
     node.env.shared.set_applied(paxos_core::ids::Slot::new(7));
 
     for (disk_space, replacement, expected) in [

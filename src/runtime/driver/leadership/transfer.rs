@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 
 use super::{Deps, Leadership};
 use crate::runtime::driver::Env;
-use crate::runtime::driver::links::upgrade::LEAVING;
 use crate::runtime::mailbox::TransferRequest;
 use crate::runtime::shared::Closing;
 use crate::runtime::status::HandedOver;
@@ -118,7 +117,7 @@ impl Leadership {
         }
 
         let mut peers = deps.replica.peers().to_vec();
-        peers.retain(|peer| deps.links.releases().knows(*peer, LEAVING));
+        peers.retain(|peer| deps.links.releases().has_announced(*peer));
         for peer in peers {
             // Without it, the peer reports this node as unreachable.
             let _ = deps.links.send_frame(

@@ -11,8 +11,6 @@ use crate::runtime::driver::{Env, Links};
 
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
-    /// The replicas that it kept.
-    successors: Vec<ReplicaId>,
     suspended: Vec<(ReplicaId, Incarnation)>,
     /// The leadership that gave it.
     ballot: Option<Ballot>,
@@ -24,26 +22,18 @@ impl Verdict {
         judged: &BTreeMap<ReplicaId, Incarnation>,
         actions: &[(ReplicaId, Action)],
     ) -> Self {
-        let mut successors: Vec<_> = judged.keys().copied().collect();
         let mut suspended = Vec::new();
         for (id, action) in actions {
             if matches!(action, Action::Suspend { .. }) {
                 suspended.push((*id, judged[id]));
             }
-            if action.stops_serving() {
-                successors.retain(|successor| successor != id);
-            }
         }
-        Self { successors, suspended, ballot }
+        Self { suspended, ballot }
     }
 
     /// The verdict of an earlier leadership may be about another dispute.
     fn has_suspended(&self, ballot: Option<Ballot>, id: ReplicaId, own: Incarnation) -> bool {
         self.ballot == ballot && self.suspended.contains(&(id, own))
-    }
-
-    pub(super) fn has_kept(&self, id: ReplicaId) -> bool {
-        self.successors.contains(&id)
     }
 }
 

@@ -10,7 +10,7 @@ mod send;
 mod shared_links;
 pub(super) mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::config::Config;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
@@ -37,6 +37,8 @@ pub(super) struct Links {
     incarnations: BTreeMap<ReplicaId, Incarnation>,
     heartbeats: Heartbeats,
     releases: Releases,
+    /// The peers that have announced a release before 0.1.8. No frame passes either way.
+    outdated: BTreeSet<ReplicaId>,
     peer_configs: PeerConfigs,
     commit_delay: CommitDelay,
     /// The last link that the transport refused.
@@ -59,6 +61,7 @@ impl Links {
             incarnations: BTreeMap::new(),
             heartbeats: Heartbeats::default(),
             releases: Releases::default(),
+            outdated: BTreeSet::new(),
             peer_configs: PeerConfigs::new(own_config),
             commit_delay: CommitDelay::default(),
             refusal: None,
@@ -126,6 +129,7 @@ impl Links {
             tracing::info!(replica = env.id.number(), %peer, life = %incarnation, "link up");
         }
         self.heartbeats.forget(peer);
+        self.forget_outdated(env, peer);
 
         let is_new = self.incarnations.insert(peer, incarnation) != Some(incarnation);
         if is_new && env.group.number() == 0 {
@@ -140,6 +144,7 @@ impl Links {
         }
         self.incarnations.remove(&peer);
         self.releases.on_down(peer);
+        self.forget_outdated(env, peer);
     }
 
     /// Drops the frames for a link that has ended or was replaced.

@@ -10,7 +10,6 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::port::Lane;
 
 use super::Links;
-use super::upgrade::PEER_CONFIG;
 use crate::runtime::driver::Env;
 use crate::runtime::status::Mismatch;
 use crate::runtime::wire::frame::{HostFrame, PeerConfig};
@@ -99,14 +98,11 @@ impl PeerConfigs {
 }
 
 impl Links {
-    /// Sends this node's settings to a peer that supports the frame. If it is lost, it is sent
-    /// again on the next connection.
-    pub(crate) fn send_config(&mut self, env: &Env, to: ReplicaId, features: u64) {
-        if features & PEER_CONFIG != 0 {
-            let frame =
-                HostFrame::Tunables { origin: env.incarnation, tunables: self.peer_configs.own };
-            let _ = self.send_frame(env, to, Lane::Control, &frame);
-        }
+    /// Sends this node's settings. If they are lost, they are sent again on the next connection.
+    pub(crate) fn send_config(&mut self, env: &Env, to: ReplicaId) {
+        let frame =
+            HostFrame::Tunables { origin: env.incarnation, tunables: self.peer_configs.own };
+        let _ = self.send_frame(env, to, Lane::Control, &frame);
     }
 
     /// Handles the settings of a peer's current incarnation.

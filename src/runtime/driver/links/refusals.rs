@@ -1,4 +1,5 @@
-//! Remembers why the transport refused a link, for as long as that explains a missing member.
+//! Refuses the peers of releases before 0.1.8, and remembers why the transport refused a link, for
+//! as long as that explains a missing member.
 
 use core::time::Duration;
 
@@ -7,8 +8,11 @@ use paxos_core::output::Status;
 use paxos_core::replica::Replica;
 
 use super::Links;
+use crate::base::problem::Problem;
 use crate::runtime::driver::Env;
+use crate::runtime::wire::{OUTDATED, UPGRADE_STEPS};
 
+const OUTDATED_PEER: &str = "outdated_peer";
 /// A transport repeats a lasting refusal within this time.
 const LIFETIME: Duration = Duration::from_secs(30);
 
@@ -20,6 +24,35 @@ pub(super) struct Refusal {
 }
 
 impl Links {
+    /// Treats the link as down until the transport ends or replaces it.
+    #[cold]
+    pub(crate) fn refuse_outdated(&mut self, env: &Env, peer: ReplicaId) {
+        self.on_link_down(env, peer, OUTDATED);
+        self.outdated.insert(peer);
+        self.report_outdated(env);
+    }
+
+    pub(crate) fn is_refused(&self, peer: ReplicaId) -> bool {
+        self.outdated.contains(&peer)
+    }
+
+    /// The next link may lead to another release.
+    pub(super) fn forget_outdated(&mut self, env: &Env, peer: ReplicaId) {
+        if self.outdated.remove(&peer) {
+            self.report_outdated(env);
+        }
+    }
+
+    fn report_outdated(&self, env: &Env) {
+        let causes: Vec<_> = self.outdated.iter().map(|id| format!("{id} {OUTDATED}")).collect();
+        let problems = &env.shared.problems;
+        if causes.is_empty() {
+            problems.clear(OUTDATED_PEER);
+        } else {
+            problems.report(Problem::warning(OUTDATED_PEER, causes.join("; "), UPGRADE_STEPS));
+        }
+    }
+
     pub(crate) fn on_link_refused(
         &mut self,
         env: &Env,

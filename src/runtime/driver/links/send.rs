@@ -179,6 +179,9 @@ impl Links {
     }
 
     fn send_frame_to(&mut self, env: &Env, to: ReplicaId, outgoing: Outgoing<'_>) -> Sent {
+        if self.is_refused(to) {
+            return Sent::Down;
+        }
         self.backlog.send(&mut *self.transport, to, outgoing, &env.shared.meters)
     }
 
@@ -300,7 +303,7 @@ impl Links {
         slot: Slot,
         frame: AuditFrame,
     ) {
-        if !self.releases.lacks(to, audit_feature(env)) {
+        if !self.releases.omits(to, audit_feature(env)) {
             self.reply(env, to, &HostFrame::Audit { origin: env.incarnation, slot, frame });
         }
     }

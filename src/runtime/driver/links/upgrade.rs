@@ -4,10 +4,10 @@
 //! # Invariants
 //!
 //! - An announcement is valid only for the incarnation that made it.
-//! - A silent peer is treated as an old release and asked again with exponential backoff.
+//! - Nothing is concluded from a peer's silence. It is asked again with exponential backoff.
 //! - An optional frame is sent only to peers that announced its feature.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::pacing::Backoff;
@@ -21,49 +21,20 @@ use crate::runtime::driver::Env;
 use crate::runtime::wire::frame::HostFrame;
 use crate::runtime::wire::switch_frame::{LINKS, MULTI_GROUP, STRETCHES};
 
-/// State digests are compared.
-pub(crate) const DIGESTS: u64 = 1;
-/// Nodes exchange their settings.
-pub(crate) const PEER_CONFIG: u64 = 2;
-/// Digests of the committed histories are compared.
-pub(crate) const HISTORY: u64 = 4;
-/// Nodes exchange clock readings.
-pub(crate) const CLOCKS: u64 = 8;
-/// The node understands that a peer is still making the image that it asked for.
-pub(crate) const PREPARING: u64 = 1 << 13;
-/// The node reports how well it could lead.
-pub(crate) const FITNESS: u64 = 1 << 20;
-/// The node understands reports of a peer's backlog.
-pub(crate) const BACKLOGS: u64 = 1 << 21;
-/// The node understands requests for streamed copies, and may run on an incomplete state.
-pub(crate) const STREAMS: u64 = 1 << 23;
-/// The node applies the steps of migrations.
-const MIGRATIONS: u64 = 1 << 30;
-/// The node applies founding entries, and compares the results of migrations.
-pub(crate) const FOUNDING: u64 = 1 << 31;
-/// The node understands that a leader announces its shutdown. It shares the bit of its release.
-pub(crate) const LEAVING: u64 = FOUNDING;
-/// All optional features of this release.
-const FEATURES: u64 = DIGESTS
-    | PEER_CONFIG
-    | HISTORY
-    | CLOCKS
-    | PREPARING
-    | FITNESS
-    | BACKLOGS
-    | STREAMS
-    | MIGRATIONS
-    | FOUNDING;
+/// Release 0.1.8 was the first to set this bit.
+const SINCE_0_1_8: u64 = 1 << 21;
+/// The bits that every node sets. Release 0.1.8 tests each of them: see docs/formats/host.md.
+const FEATURES: u64 = 0b1111 | 1 << 13 | 1 << 20 | SINCE_0_1_8 | 1 << 23 | 1 << 30 | 1 << 31;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
 pub(crate) const AUDITS: u64 = 1 << 6;
 /// The node sends and weighs the evidence beside the reports of audits.
-pub(crate) const EVIDENCE: u64 = 1 << 17;
+const EVIDENCE: u64 = 1 << 17;
 /// The node audits tables, with evidence. Only one that runs tables announces it.
-pub(crate) const TABLE_AUDITS: u64 = 1 << 26;
+const TABLE_AUDITS: u64 = 1 << 26;
 /// The node sends and weighs the pasts of audited states.
-pub(crate) const PASTS: u64 = 1 << 27;
+const PASTS: u64 = 1 << 27;
 /// The node skips a command that panics only by an entry in the log. Only one that runs tables announces it.
 pub(crate) const SKIPS: u64 = 1 << 29;
 /// The node understands a request for a copy that names the requester's last confirmation.
@@ -101,8 +72,6 @@ impl Retry {
 pub(crate) struct Releases {
     announcements: BTreeMap<ReplicaId, Announcement>,
     retries: BTreeMap<ReplicaId, Retry>,
-    /// Peers that did not answer the first question in time.
-    silent: BTreeSet<ReplicaId>,
 }
 
 impl Releases {
@@ -113,16 +82,13 @@ impl Releases {
             .is_some_and(|announcement| announcement.features & feature == feature)
     }
 
-    /// Returns whether the peer has announced features without this one, or is too old to announce
-    /// any.
-    pub(crate) fn lacks(&self, peer: ReplicaId, feature: u64) -> bool {
-        (self.announcements.contains_key(&peer) || self.silent.contains(&peer))
-            && !self.knows(peer, feature)
+    pub(crate) fn has_announced(&self, peer: ReplicaId) -> bool {
+        self.announcements.contains_key(&peer)
     }
 
     /// Returns whether the peer has announced features without this one.
     pub(crate) fn omits(&self, peer: ReplicaId, feature: u64) -> bool {
-        self.announcements.contains_key(&peer) && !self.knows(peer, feature)
+        self.has_announced(peer) && !self.knows(peer, feature)
     }
 
     pub(crate) fn build(&self, peer: ReplicaId) -> Option<Build> {
@@ -142,7 +108,6 @@ impl Releases {
     /// Forgets the announcement of a peer that reconnected, as it may run another release.
     fn on_connected(&mut self, peer: ReplicaId, retry: Retry) {
         self.announcements.remove(&peer);
-        self.silent.remove(&peer);
         self.retries.insert(peer, retry);
     }
 
@@ -157,7 +122,6 @@ impl Releases {
         for (peer, retry) in &mut self.retries {
             if retry.at <= now {
                 retry.at = now.after(retry.backoff.next_pause());
-                self.silent.insert(*peer);
                 due.push(*peer);
             }
         }
@@ -186,21 +150,12 @@ impl Links {
     }
 
     /// Repeats the request to peers that have not answered.
-    pub(crate) fn retry_announcements(
-        &mut self,
-        env: &Env,
-        is_host: impl Fn(ReplicaId) -> bool,
-        now: Time,
-    ) {
+    pub(crate) fn retry_announcements(&mut self, env: &Env, now: Time) {
         if self.releases.retries.is_empty() {
             return;
         }
 
         for peer in self.releases.due(now) {
-            if is_host(peer) {
-                // It has not started this group yet.
-                self.releases.silent.remove(&peer);
-            }
             self.announce(env, peer, true);
         }
     }
@@ -255,6 +210,11 @@ impl Links {
     }
 }
 
+/// Returns whether an announcement with these features comes from a release before 0.1.8.
+pub(crate) fn is_outdated(features: u64) -> bool {
+    features & SINCE_0_1_8 == 0
+}
+
 /// Returns the feature that a peer announces if it takes part in this node's audits.
 pub(crate) fn audit_feature(env: &Env) -> u64 {
     if env.audit_subject() == Some(Subject::Tables) { TABLE_AUDITS } else { AUDITS }
@@ -281,18 +241,18 @@ mod tests {
         let mut releases = Releases::default();
         let second = Duration::from_secs(1);
         let retry = || Retry::new(Backoff::new(second, second), Time::ZERO);
-        let announcement = Announcement { features: DIGESTS, known: level(0, 3) };
+        let announcement = Announcement { features: AUDITS, known: level(0, 3) };
         releases.on_connected(PEER, retry());
-        assert!(!releases.knows(PEER, DIGESTS));
+        assert!(!releases.knows(PEER, AUDITS));
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
         assert!(releases.record(PEER, announcement));
         assert!(!releases.record(PEER, announcement), "the announcement is unchanged");
-        assert!(releases.knows(PEER, DIGESTS) && !releases.knows(PEER, 2));
+        assert!(releases.knows(PEER, AUDITS) && !releases.knows(PEER, 2));
 
         releases.on_down(PEER);
         assert_eq!(releases.levels(&[PEER]), [(PEER, Some(level(0, 3)))]);
         releases.on_connected(PEER, retry());
-        assert!(!releases.knows(PEER, DIGESTS), "the peer may have changed release");
+        assert!(!releases.knows(PEER, AUDITS), "the peer may have changed release");
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
     }
 

@@ -5,7 +5,6 @@ use paxos_core::membership::Membership;
 use paxos_core::output::Role;
 
 use super::{Changes, Deps};
-use crate::runtime::driver::links::upgrade::STREAMS;
 
 impl Changes {
     /// Applies rules N16 and H26 to the promotions that end replacements.
@@ -55,7 +54,6 @@ impl Changes {
                     if drops_only_lost
                         && deps.leadership.is_party_to_dispute(deps.env, deps.links, peer) => {}
                 Some(report) => doubted.extend(report.is_stateless().then_some(peer)),
-                None if deps.links.releases().lacks(peer, STREAMS) => {}
                 None => {
                     deps.leadership.send_fitness(
                         deps.env,

@@ -16,7 +16,6 @@ use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::port::Lane;
 
 use super::{Deps, Requests};
-use crate::runtime::driver::links::upgrade::BACKLOGS;
 use crate::runtime::driver::{Env, Links, ProgressTracker};
 use crate::runtime::wire::frame::HostFrame;
 use crate::types::metrics::apply_time::Work;
@@ -109,7 +108,7 @@ impl Requests {
 
         if env.leads {
             self.on_backlog(env.id, excess, now);
-        } else if links.releases().knows(ballot.leader(), BACKLOGS) {
+        } else if links.releases().has_announced(ballot.leader()) {
             let frame = HostFrame::Backlog { origin: env.incarnation, excess };
             // A lost report is repeated.
             let _ = links.send_frame(env, ballot.leader(), Lane::Control, &frame);

@@ -23,7 +23,6 @@ use crate::base::problem::Problem;
 use crate::equal_states::migration_step::{
     self, Decision, MigrationStep, Peer, SCHEDULER, ScheduledStep,
 };
-use crate::runtime::driver::links::upgrade::FOUNDING;
 use crate::runtime::driver::{Approvals, ClockWatch, Env, Links};
 use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
 use crate::runtime::shared::Closing;
@@ -258,7 +257,6 @@ impl Scheduler {
             build: deps.links.releases().build(id),
             is_heard: deps.replica.hears(id),
             is_linked: deps.links.is_up(id),
-            compares: deps.links.releases().knows(id, FOUNDING),
         });
         let agreed = self.comparison.as_ref().and_then(|known| known.agreed());
         let mut decision = wanted.decide(&peers.collect::<Vec<_>>(), agreed);

@@ -7,7 +7,6 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use super::{Deps, Snapshots};
 use crate::equal_states::audit::Subject;
 use crate::runtime::driver::Env;
-use crate::runtime::driver::links::upgrade::PREPARING;
 use crate::runtime::history::HistoryCheck;
 use crate::runtime::snapshot::frame::SnapshotFrame;
 use crate::runtime::snapshot::status::SnapshotInfo;
@@ -52,7 +51,7 @@ impl Snapshots {
     ) -> Option<SnapshotFrame> {
         let bytes = self.newest().filter(|meta| meta.slot <= above)?.bytes;
         let applied = deps.log.reported();
-        let may_wait = deps.links.releases().knows(peer, PREPARING);
+        let may_wait = deps.links.releases().has_announced(peer);
         if applied <= above || self.interim.slots.is_none() || !may_wait {
             return None;
         }

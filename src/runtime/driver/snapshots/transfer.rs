@@ -60,7 +60,7 @@ impl Snapshots {
         if matches!(
             frame,
             SnapshotFrame::Offer(_) | SnapshotFrame::OfferCopy(_) | SnapshotFrame::Preparing { .. }
-        ) && !deps.history.trusts(deps.links, from)
+        ) && !deps.history.may_learn_from(from)
         {
             // The receiver asks for the snapshot again.
             deps.history.prepare_to_learn_from(deps.env, deps.links, from);

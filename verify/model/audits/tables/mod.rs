@@ -28,7 +28,6 @@ const REBUILT: Build = Build(Code::Rebuilt, Library::Current);
 const PANICS_IN_BOTH: Build = Build(Code::PanicsInBoth, Library::Current);
 const PANICS_IN_INDEX: Build = Build(Code::PanicsInIndex, Library::Current);
 const PANICS_ON_016: Build = Build(Code::Panics, Library::V016);
-const PANICS_ON_017: Build = Build(Code::Panics, Library::V017);
 const CORRECT_ON_016: Build = Build(Code::Correct, Library::V016);
 
 const WALK_STEPS: usize = 60;
@@ -68,7 +67,7 @@ const MIXES: [&[Build]; 12] = [
     &[CORRECT, PANICS, REBUILT, PANICS_IN_BOTH],
     &[PANICS, STRICT],
     &[CORRECT, PANICS, STRICT],
-    &[PANICS_ON_017, CORRECT],
+    &[PANICS, REBUILT, CORRECT],
     &[PANICS_ON_016, PANICS, CORRECT],
     &[CORRECT_ON_016, PANICS],
 ];
@@ -293,9 +292,7 @@ pub(crate) fn walk(seed: u64) -> Result<(), String> {
     }
     let mut world = path.world().expect("a new group can settle");
     for number in 1..=WALK_STEPS {
-        let mut steps = world.steps(kinds[random.below(kinds.len())], builds);
-        // Release 0.1.7 can lose a removed member's answer, as a test shows.
-        steps.retain(|step| !matches!(step, Step::Remove(_)) || !builds.contains(&PANICS_ON_017));
+        let steps = world.steps(kinds[random.below(kinds.len())], builds);
         if let Some(step) = random.pick(&steps)
             && let Some(next) = world.after(step)
         {

@@ -8,8 +8,8 @@ use paxos_core::ids::{ReplicaId, Slot};
 use crate::equal_states::audit::{
     Findings, Marker, Past, RecordHead, Replayed, Report, Standing, Subject,
 };
-use crate::equal_states::copies::Claim;
-use crate::equal_states::skips::{Cause, Entry, Instance, Note, Progress, SkipFrame, Skips, Start};
+use crate::equal_states::copies::{Basis, Claim};
+use crate::equal_states::skips::{Cause, Entry, Instance, Note, Progress, Skips, Start};
 
 /// What has become of a slot: a bit for each of its two commands that has panicked, and [`REFUSED`].
 pub(super) type Outcome = u32;
@@ -35,10 +35,9 @@ pub(super) enum Code {
 
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) enum Library {
-    /// It knows no skips, and undoes each panic at once.
+    /// It knows no skips, and undoes each panic at once. Its logs and tables still open, and its
+    /// peers follow rule H22, as they do beside any member that announces no skips.
     V016,
-    /// It sends and reads no claims, and forgets a member with the build list that names it.
-    V017,
     Current,
 }
 
@@ -167,18 +166,21 @@ impl Node {
         self.build.1 == library
     }
 
-    /// Earlier releases only keep tables that are in doubt to themselves.
+    /// Release 0.1.6 only keeps tables that are in doubt to themselves.
     pub(super) fn claim(&self) -> Claim {
         let claim = self.standing.claim();
         if self.runs(Library::Current) {
             return claim;
         }
-        Claim { is_in_doubt: claim.is_in_doubt, ..Claim::assumed() }
-    }
-
-    /// Returns as much of a frame as this release of the library writes and reads.
-    pub(super) fn as_known(&self, frame: SkipFrame) -> SkipFrame {
-        SkipFrame { trailer: frame.trailer.filter(|_| self.runs(Library::Current)), ..frame }
+        Claim {
+            basis: Basis::Confirmed,
+            past: Past::default(),
+            is_unverified: false,
+            is_unchecked: false,
+            is_chosen: false,
+            digest: None,
+            ..claim
+        }
     }
 
     pub(super) fn serves(&self) -> bool {

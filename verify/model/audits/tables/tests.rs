@@ -34,40 +34,21 @@ fn promises_hold_in_random_walks() {
     assert_eq!((0..100).try_for_each(walk), Ok(()));
 }
 
-/// Returns the promise that a part breaks if all nodes have the rules of release 0.1.7.
-fn broken_on_017(part: &Part) -> String {
-    let old = |Build(code, _): &Build| Build(*code, Library::V017);
-    let builds = part.builds.iter().map(old).collect::<Vec<_>>().leak();
-    let first = part.first.map(|first| if first.1 == Library::V016 { first } else { old(&first) });
-
-    let failure = Part { builds, first, ..part.clone() }.search().expect_err("a promise breaks");
-    failure.split(' ').next().unwrap_or_default().to_owned()
-}
-
-#[test]
-fn rules_of_release_017_break_the_promise_in_three_searches() {
-    assert_eq!(broken_on_017(&REPLAYS), "AnswerTakenBack");
-    assert_eq!(broken_on_017(&UPGRADES), "RejectedCommandApplied");
-    assert_eq!(broken_on_017(&REMOVALS), "AnswerTakenBack");
-}
-
 #[test]
 fn replay_of_an_empty_node_is_rebuilt_without_an_operator() {
     for (part, joiner, outcome) in [(REPLAYS, STRICT, 0), (UPGRADES, CORRECT, 1)] {
-        for old in [PANICS, PANICS_ON_017] {
-            let mut path = Part { builds: vec![old].leak(), ..part.clone() }.origin([old; 3]);
-            path.steps.push(Step::Join(joiner));
-            let mut world = path.world().expect("each step is possible");
+        let mut path = part.origin([PANICS; 3]);
+        path.steps.push(Step::Join(joiner));
+        let mut world = path.world().expect("each step is possible");
 
-            // The joiner is listed before the leader has panicked, so the skip must wait for it.
-            let listing = [Step::Connect(IDS.to_vec()), Step::Ask(JOINER, FIRST), Step::Propose];
-            for step in listing.iter().chain(&[Step::Choose, Step::Run(JOINER)]) {
-                world = world.after(step).expect("each step is possible");
-            }
-            assert_eq!(world.nodes[&JOINER].applied, world.end());
-            assert_eq!(world.serves(&IDS), Ok(true));
-            assert_eq!(world.nodes[&JOINER].tables.outcomes[0].1, outcome);
+        // The joiner is listed before the leader has panicked, so the skip must wait for it.
+        let listing = [Step::Connect(IDS.to_vec()), Step::Ask(JOINER, FIRST), Step::Propose];
+        for step in listing.iter().chain(&[Step::Choose, Step::Run(JOINER)]) {
+            world = world.after(step).expect("each step is possible");
         }
+        assert_eq!(world.nodes[&JOINER].applied, world.end());
+        assert_eq!(world.serves(&IDS), Ok(true));
+        assert_eq!(world.nodes[&JOINER].tables.outcomes[0].1, outcome);
     }
 }
 
@@ -168,7 +149,7 @@ fn panic_before_the_first_build_list_does_not_wait_for_a_dead_leader_of_016() {
 
 #[test]
 fn only_a_known_difference_raises_the_alarm_of_a_correction_that_is_rebuilt() {
-    for (old, new, has_alarm) in [(PANICS_ON_017, CORRECT, false), (PANICS, STRICT, true)] {
+    for (old, new, has_alarm) in [(PANICS, CORRECT, false), (PANICS, STRICT, true)] {
         let world = Path::returning([old, old, new]).world().expect("each step is possible");
         let listing = [Step::Connect(IDS[..3].to_vec()), Step::Ask(THIRD, FIRST), Step::Propose];
         let mut world = after(after(world, &listing), &[Step::Choose, Step::Run(THIRD)]);

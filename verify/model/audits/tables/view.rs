@@ -6,7 +6,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot};
 
 use super::world::World;
-use crate::equal_states::audit::{Group, Timeouts, Version};
+use crate::equal_states::audit::{Group, Timeouts};
 use crate::equal_states::copies::Claim;
 use crate::equal_states::skips::Members;
 use crate::tables::node::Library;
@@ -106,8 +106,8 @@ impl Group for View {
         self.incarnations()
     }
 
-    fn version(&self, _: ReplicaId) -> Option<Version> {
-        Some(Version::Pasts)
+    fn is_audited(&self, _: ReplicaId) -> Option<bool> {
+        Some(true)
     }
 
     fn committed(&self) -> Slot {

@@ -191,7 +191,7 @@ impl World {
         let Some(node) = self.nodes.get(&from).filter(is_sender) else { return Vec::new() };
         let request = node.rules.request().filter(|_| self.leader == Some(to));
         let question = node.rules.waits_at().and_then(|_| node.rules.question(&self.view(from)));
-        request.into_iter().chain(question).map(|frame| node.as_known(frame)).collect()
+        request.into_iter().chain(question).collect()
     }
 
     /// Follows `Driver::on_skip_frame`. Returns the receiver's client id and its answer.
@@ -205,7 +205,7 @@ impl World {
         let view = self.view(to);
         let node = self.node(to)?;
         let is_panic = frame.is_panic();
-        let response = node.rules.on_frame(&view, client, node.as_known(frame));
+        let response = node.rules.on_frame(&view, client, frame);
         if response.suspends {
             node.suspend(response.differs);
         }
@@ -214,7 +214,7 @@ impl World {
             node.standing.on_denied(slot);
         }
         let is_outvoted = response.suspends && !node.standing.is_unverified();
-        let answer = response.answer.map(|answer| (node.client, node.as_known(answer)));
+        let answer = response.answer.map(|answer| (node.client, answer));
         let cannot_decide = node.standing.is_diverged() && node.rules.panic().is_none();
         let from = member_of(client);
         let may_lead = self.voters.contains(&from) && self.nodes.contains_key(&from);

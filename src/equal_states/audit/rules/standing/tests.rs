@@ -1,4 +1,3 @@
-use super::super::{AuditFrame, Version};
 use super::*;
 
 const RECORDED: Slot = Slot::new(5);
@@ -23,18 +22,6 @@ fn suspended() -> Standing {
     let mut standing = start(Findings::default());
     standing.suspend(None, false);
     standing
-}
-
-#[test]
-fn earlier_leader_hears_that_suspended_tables_serve_only_after_their_restart() {
-    let frame = |mut standing| {
-        AuditFrame::of_report(Box::new(report(&mut standing)), Subject::Tables, Version::Evidence)
-    };
-    let restarted = frame(start(suspended().findings));
-
-    assert!(matches!(frame(suspended()), AuditFrame::ReportOfTables(.., 5)));
-    assert!(matches!(restarted, AuditFrame::ReportOfTables(.., u64::MAX)));
-    assert_eq!(restarted.into_report().map(|report| report.served_through()), Some(5));
 }
 
 #[test]

@@ -12,7 +12,6 @@ use paxos_core::snapshot::SnapshotMeta;
 
 use super::OnDisk;
 use crate::base::problem::Problem;
-use crate::runtime::driver::links::upgrade::PREPARING;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::driver::{Env, Log};
 use crate::runtime::mailbox::{ApplyMsg, Image, OpenRequest, SnapshotJob};
@@ -110,8 +109,7 @@ impl Snapshots {
         let Some(on_disk) = &mut self.on_disk else { return nothing };
         on_disk.pins.on_request(from, above, now);
         let preparing = SnapshotFrame::Preparing { bytes: on_disk.state_bytes };
-        // An earlier release cannot decode that frame (U5).
-        if deps.links.releases().knows(from, PREPARING) { preparing } else { nothing }
+        if deps.links.releases().has_announced(from) { preparing } else { nothing }
     }
 
     /// Returns whether this node can copy a state of a slot above `above`.

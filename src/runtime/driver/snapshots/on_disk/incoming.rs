@@ -13,7 +13,7 @@ use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 use paxos_core::trace::Event;
 use tokio::sync::mpsc;
 
-use crate::runtime::driver::links::upgrade::{CONFIRMATIONS, STREAMS};
+use crate::runtime::driver::links::upgrade::CONFIRMATIONS;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::history::HistoryCheck;
@@ -158,16 +158,14 @@ impl Snapshots {
         now: Time,
     ) {
         let may_stage = !self.download.is_short(now);
-        let may_stream = self.incoming.is_enabled
-            && self.receiver.is_asking(to)
-            && !deps.links.releases().lacks(to, STREAMS);
+        let may_stream = self.incoming.is_enabled && self.receiver.is_asking(to);
 
         let frame = if !may_stream {
             may_stage.then_some(SnapshotFrame::Ask { above, wanted })
-        } else if deps.links.releases().knows(to, STREAMS) {
+        } else if deps.links.releases().has_announced(to) {
             self.copy_request(deps, to, above, may_stage).map(SnapshotFrame::AskCopy)
         } else {
-            // The peer may not understand the request (U5), and its announcement may have been lost.
+            // The request depends on the peer's announcement, which may have been lost.
             deps.links.announce(deps.env, to, true);
             None
         };

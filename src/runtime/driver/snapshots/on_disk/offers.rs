@@ -7,7 +7,6 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use crate::base::problem::Problem;
 use crate::equal_states::copies::{Reason, may_replace};
 use crate::runtime::driver::Env;
-use crate::runtime::driver::links::upgrade::STREAMS;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::shared::COPY_NEEDS_QUORUM;
 use crate::runtime::snapshot::frame::{CopyRequest, SnapshotFrame};
@@ -127,15 +126,11 @@ impl Snapshots {
         }
 
         let mut intact = Vec::from_iter(is_own_intact.then_some(deps.env.id));
-        let peers: Vec<_> = deps.replica.peer_prefixes().collect();
-        for (peer, prefix) in peers.into_iter().filter(|(peer, _)| *peer != receiver) {
-            // An earlier release never runs on an incomplete state.
-            let reached = if deps.links.releases().omits(peer, STREAMS) {
-                Some(prefix)
-            } else {
-                self.report_fitness(deps, peer, true, now);
-                self.recent_report(deps.leadership, peer, now).map(|report| report.applied)
-            };
+        let peers: Vec<_> = deps.replica.peer_prefixes().map(|(peer, _)| peer).collect();
+        for peer in peers.into_iter().filter(|peer| *peer != receiver) {
+            self.report_fitness(deps, peer, true, now);
+            let reached =
+                self.recent_report(deps.leadership, peer, now).map(|report| report.applied);
             intact.extend((reached > Some(discards)).then_some(peer));
         }
 

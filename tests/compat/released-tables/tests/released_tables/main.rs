@@ -2,6 +2,7 @@
 
 mod accounts;
 mod cluster;
+mod lagging;
 mod long_key;
 mod nodes;
 mod released_data;

@@ -89,8 +89,6 @@ struct HostReports {
     damaged: BTreeSet<(GroupId, ReplicaId)>,
     /// The newest voters that a replica without a leader knows.
     last_voters: BTreeMap<GroupId, Voters>,
-    /// The hosts that did not report their last voters, and may know only the catalog's.
-    outdated: BTreeSet<ReplicaId>,
 }
 
 /// Returns the groups whose state on this host is damaged or incomplete.
@@ -108,7 +106,7 @@ pub(super) fn last_voters_here(groups: &Groups) -> Vec<(GroupId, Voters)> {
 }
 
 impl HostReports {
-    /// A host that does not answer, as one of an earlier release, reports nothing.
+    /// A host that does not answer reports nothing.
     async fn collect(state: &State, groups: &Groups) -> Self {
         let mut reports = Self::default();
         for host in state.up_members() {
@@ -117,7 +115,6 @@ impl HostReports {
             reports.damaged.extend(damaged.into_iter().map(|group| (group, host)));
 
             let Ok(reply) = ask(groups, host, Call::LastVoters).await else {
-                reports.outdated.insert(host);
                 continue;
             };
             let known: Vec<(GroupId, Voters)> = postcard::from_bytes(&reply).unwrap_or_default();
@@ -175,10 +172,7 @@ async fn is_stranded(
     hosts.retain(|host| state.up_members().contains(host));
     for host in hosts {
         let reply = ask(groups, host, Call::Extent(group)).await.map_err(|error| {
-            format!(
-                "cannot tell whether {group} can repair its damaged replicas: {error}; if {host} \
-                 runs an earlier release, upgrade it"
-            )
+            format!("cannot tell whether {group} can repair its damaged replicas: {error}")
         })?;
         let extent: Option<Extent> = postcard::from_bytes(&reply).map_err(text)?;
         if host_reports.damaged.contains(&(group, host)) {
@@ -301,15 +295,7 @@ async fn recover_one(
         (None, Some(host)) => {
             check_live_voters_run(groups, group, host_reports.split_voters(state, group)?.0)
                 .await?;
-            let reply = ask(groups, host, Call::Recover(group)).await.map_err(|error| {
-                if host_reports.outdated.contains(&host) {
-                    format!(
-                        "{error}; if that repeats and {host} runs an earlier release, upgrade it"
-                    )
-                } else {
-                    error
-                }
-            })?;
+            let reply = ask(groups, host, Call::Recover(group)).await?;
             groups.refresh().await.map_err(text)?;
             return postcard::from_bytes(&reply).map_err(text);
         }

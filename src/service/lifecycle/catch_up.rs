@@ -28,7 +28,7 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
     if let Some(groups) = state.catalog_groups() {
         groups.wait_until_caught_up().await;
     }
-    // A leader of an earlier release compares nothing, and a majority may be unable to.
+    // A majority may be unable to compare.
     drop(timeout(state.request_timeout() / 2, wait_for_comparison(node)).await);
 
     tracing::info!(replica = own_id.number(), "ready");

@@ -24,8 +24,9 @@ pub(crate) struct OwnReport {
     /// Its finished periods, oldest first. Release 0.1.8 reads and sends this in place of `share`.
     pub(crate) history: Vec<Activity>,
     pub(crate) share: Option<Share>,
-    /// Whether the host counts toward a quorum. Release 0.1.5 sends neither this nor what follows.
-    pub(crate) can_vote: Option<bool>,
+    /// Whether the host counts toward a quorum.
+    #[serde(default)]
+    pub(crate) can_vote: bool,
     #[serde(default)]
     pub(crate) events: Vec<SeenEvent>,
     /// The members to which it has no link.

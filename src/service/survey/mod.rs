@@ -185,7 +185,7 @@ impl Surveyor {
             backups: self.backups.age(),
             history: measured.history.own_periods(),
             share: Some(measured.history.own_share(run, true)),
-            can_vote: Some(can_vote),
+            can_vote,
             events: measured.events.seen(now),
             absences: measured.events.absences(now),
         }))

@@ -86,12 +86,8 @@ pub(super) fn voting(
         let status = &report.node.status;
         let unapplied = status.committed.max(status.applied).distance_from(status.applied);
         let has_log = unapplied >= committed.distance_from(status.committed);
-        let is_excused = |problem: &Problem| {
-            let is_of_groups = report.can_vote.is_none()
-                && report.troubled_groups.iter().any(|group| group.problem == problem.name);
-            is_of_groups || has_log && problem.name == "behind"
-        };
-        if report.can_vote == Some(true) || can_vote(&report.node.health, is_excused) {
+        let is_excused = |problem: &Problem| has_log && problem.name == "behind";
+        if report.can_vote || can_vote(&report.node.health, is_excused) {
             voting.push(status.replica);
         }
     }

@@ -50,7 +50,7 @@ impl<'run> Fleet<'run> {
             Target::Hosts => Program::ShardStore,
         };
         let paxosctl = Program::Paxosctl.find(options)?;
-        let mut provider = Provider::new(server.find(options)?, &paxosctl, target, dir)?;
+        let mut provider = Provider::new(server.find(options)?, target, dir);
 
         let members = (1..=options.nodes).map(|id| provider.machine(&format!("member-{id}")));
         let mut members = members.collect::<Result<Vec<_>, _>>()?;

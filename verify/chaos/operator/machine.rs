@@ -10,7 +10,6 @@ use testkit::{Process, Rng, send_signal};
 
 use super::Target;
 use super::probe::{Probe, START_LINE};
-use crate::capabilities::must;
 use crate::layout::addresses;
 
 /// Small enough that a new replica needs a snapshot, and that a directory is quick to copy.
@@ -34,33 +33,21 @@ pub(super) struct Provider {
     program: PathBuf,
     target: Target,
     dir: PathBuf,
-    has_status_flag: bool,
-    has_newer_settings: bool,
     secret: String,
     addresses_used: usize,
 }
 
 impl Provider {
-    pub(super) fn new(
-        program: PathBuf,
-        paxosctl: &Path,
-        target: Target,
-        dir: &Path,
-    ) -> Result<Self, String> {
-        let help = must(&program.to_string_lossy(), &["run", "--help"])?;
-        // Release 0.1.2 has neither this verb nor the newer settings, and refuses unknown ones.
-        let has_newer_settings = must(&paxosctl.to_string_lossy(), &["health", "--help"]).is_ok();
+    pub(super) fn new(program: PathBuf, target: Target, dir: &Path) -> Self {
         let mut rng = Rng::new(std::process::id().into(), 0);
 
-        Ok(Self {
+        Self {
             program,
             target,
             dir: dir.to_owned(),
-            has_status_flag: help.contains("--status"),
-            has_newer_settings,
             secret: [(); 4].map(|()| format!("{:016x}", rng.next_u64())).concat(),
             addresses_used: 0,
-        })
+        }
     }
 
     /// Returns two free addresses.
@@ -80,7 +67,7 @@ impl Provider {
         let probe = Probe {
             name: name.to_owned(),
             clients,
-            status: self.has_status_flag.then_some(status),
+            status,
             log: self.dir.join(format!("{name}.log")),
         };
 
@@ -104,16 +91,14 @@ impl Provider {
 
         let mut command = testkit::command(&self.program);
         command.envs(SETTINGS).env("PAXOS_SECRET", &self.secret);
-        command.envs(self.has_newer_settings.then_some(REMOVE_AFTER));
+        command.envs([REMOVE_AFTER]);
         command.args(["run", "--dir"]).arg(&dir).args(["--peers", &peers.join(",")]);
         command.args([format!("--listen={address}"), format!("--advertise={address}")]);
         command.arg(format!("--clients={}", probe.clients));
-        command.args(probe.status.map(|status| format!("--status={status}")));
+        command.arg(format!("--status={}", probe.status));
         if self.target == Target::Hosts {
             command.arg("--clock-bound=1ms").envs(HOST_TIMERS);
-            if self.has_newer_settings {
-                command.envs([DEAD_AFTER, ("PAXOS_HOST_ZONE", *zone)]);
-            }
+            command.envs([DEAD_AFTER, ("PAXOS_HOST_ZONE", *zone)]);
         }
 
         let failed = |error: io::Error| format!("cannot start {}: {error}", probe.name);

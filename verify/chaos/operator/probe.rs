@@ -9,8 +9,6 @@ use std::{fs, io};
 
 use resp_client::{Client, Reply};
 
-use crate::info::Info;
-
 /// Begins the line that the harness adds to a server's log before each start.
 pub(super) const START_LINE: &str = "--- chaos starts";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,8 +24,7 @@ const MARKERS: usize = 16;
 pub(super) struct Probe {
     pub(super) name: String,
     pub(super) clients: SocketAddr,
-    /// `None` if the program has no `--status`.
-    pub(super) status: Option<SocketAddr>,
+    pub(super) status: SocketAddr,
     pub(super) log: PathBuf,
 }
 
@@ -43,28 +40,11 @@ fn get_readyz(address: SocketAddr) -> io::Result<String> {
 impl Probe {
     /// Fails with the reason if the server is not ready.
     pub(super) fn readiness(&self) -> Result<(), String> {
-        let Some(status) = self.status else { return self.reported_readiness() };
-        let response = get_readyz(status).map_err(|error| error.to_string())?;
+        let response = get_readyz(self.status).map_err(|error| error.to_string())?;
 
         match response.split(' ').nth(1) {
             Some("200") => Ok(()),
-            Some("404") => self.reported_readiness(),
             _ => Err(response.lines().last().unwrap_or_default().to_owned()),
-        }
-    }
-
-    /// Readiness in release 0.1.2, which has no `/readyz`. Its shard-store shows its health in
-    /// `INFO`. Its kv is ready if it has logged so and knows a leader.
-    fn reported_readiness(&self) -> Result<(), String> {
-        let info = Info::fetch("all", self.clients, PROBE_TIMEOUT).ok_or("no answer to INFO")?;
-        let has_caught_up = || self.output().contains(" ready replica=");
-
-        match (info.line("health"), info.line("leader_ballot")) {
-            (Some(health), _) if health.starts_with("ready") => Ok(()),
-            (Some(health), _) => Err(health.to_owned()),
-            (None, None | Some("none")) => Err("no leader".to_owned()),
-            (None, Some(_)) if has_caught_up() => Ok(()),
-            (None, Some(_)) => Err("catching up".to_owned()),
         }
     }
 

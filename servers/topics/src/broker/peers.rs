@@ -66,7 +66,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A broker's load report. [`Lagging`] follows it, except in release 0.1.3. Later releases may
+/// A broker's load report. [`Lagging`] follows it. Later releases may
 /// append more.
 #[derive(Debug, Deserialize, Serialize)]
 struct Report {

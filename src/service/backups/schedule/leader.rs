@@ -40,7 +40,7 @@ enum Finding {
     LacksSchedule(ReplicaId),
 }
 
-/// Returns `None` if no leader answers. One of release 0.1.4 does not know the question.
+/// Returns `None` if no leader answers.
 async fn ask_leader(schedule: &Schedule<'_>) -> Option<Finding> {
     if schedule.is_leader() {
         return Some(Finding::HasSchedule);

@@ -25,7 +25,7 @@ pub(super) struct Leftovers(BTreeMap<String, (Leftover, Instant)>);
 struct Writers {
     prefixes: BTreeSet<String>,
     is_any_down: bool,
-    /// Whether a host is up and does not say, as one of release 0.1.3.
+    /// Whether a host is up and does not say.
     is_any_unknown: bool,
 }
 

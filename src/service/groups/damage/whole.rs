@@ -31,7 +31,7 @@ impl LocalReplica<'_> {
     /// Returns whether a peer has read back a later state. Until then, the damaged one may be the
     /// last copy (X7).
     async fn has_intact_source(&self) -> bool {
-        // A peer of an earlier release does not verify on request, but sends a staged image.
+        // A staged image that has arrived was read back too.
         let newest = self.node.status().snapshots.last;
         if newest.is_some_and(|image| !image.is_shallow && image.slot > self.node.state_slot()) {
             return true;

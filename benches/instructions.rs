@@ -1,7 +1,7 @@
 //! Counts the protocol's instructions per command, a figure independent of clock speed and load.
 //!
 //! ```text
-//! cargo run --release --example instructions
+//! cargo run --release -p paxos-benches --example instructions
 //! ```
 //!
 //! Valgrind counts while three replicas commit and apply 16-byte commands on one thread, as in

@@ -2,7 +2,7 @@
 //! values.
 //!
 //! To pin a fuzzer finding, add its input to verify/fuzz/corpus under a descriptive name. To run a subset,
-//! use `CORPUS=<target>/<file> cargo test --test corpora`; a prefix also works.
+//! use `CORPUS=<target>/<file> cargo test -p corpora-tests --test corpora`; a prefix also works.
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 

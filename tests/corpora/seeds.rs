@@ -1,6 +1,6 @@
 //! The initial fuzzing inputs: one of each kind that a target parses.
 //!
-//! After a format change, `REGENERATE=1 cargo test --test corpora seeds` rewrites the `seed-*`
+//! After a format change, `REGENERATE=1 cargo test -p corpora-tests --test corpora seeds` rewrites the `seed-*`
 //! files in verify/fuzz/corpus.
 
 use std::collections::{BTreeMap, BTreeSet};

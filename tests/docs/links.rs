@@ -7,7 +7,7 @@ use crate::source::{assert_none, files, root};
 
 pub(crate) fn documents() -> Vec<PathBuf> {
     let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
-    let folders = ["docs", "examples", "servers", "tools", "verify", "benches"];
+    let folders = ["docs", "examples", "paxosctl", "servers", "tools", "verify", "benches"];
     let nested = folders.into_iter().flat_map(|folder| files(&root().join(folder), "md"));
     top.into_iter().map(|name| root().join(name)).chain(nested).collect()
 }

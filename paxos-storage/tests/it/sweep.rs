@@ -11,7 +11,7 @@
 //! counted separately.
 //!
 //! The default tests sample the cases. To run and count all of them: `cargo test --release -p
-//! paxos-storage --test it sweep -- --ignored --nocapture`.
+//! paxos-storage-tests --test it sweep -- --ignored --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "the whole sweep says how many cases it took")]
 

@@ -1,4 +1,4 @@
-//! The Redis protocol front end that the `kv` and `shard-store` examples share.
+//! The Redis protocol front end that `kv` and `shard-store` share.
 //!
 //! A server implements [`connection::Handler`] for its own commands, leaves the rest to
 //! [`builtin::parse`], and calls [`server::serve`].

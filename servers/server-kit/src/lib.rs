@@ -1,4 +1,4 @@
-//! The flags, messages and directories that the example servers share, on top of `paxos::process`.
+//! The flags, messages and directories that the servers share, on top of `paxos::process`.
 
 pub mod allocators;
 pub mod demo;

@@ -1,4 +1,4 @@
-//! Command-line conventions that the example servers share, on top of `clap`.
+//! Command-line conventions that the servers share, on top of `clap`.
 //!
 //! Options may come before the subcommand, a repeated option overrides the earlier one, a value may
 //! start with a hyphen, and every usage error is a single line.

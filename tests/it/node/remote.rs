@@ -690,7 +690,7 @@ fn serving_ends_with_the_node_and_when_it_is_dropped() {
 }
 
 /// The rules, verbatim. They are tested in this file, in the QUIC transport's `clients` tests and
-/// in the unit tests of src/remote.
+/// in the unit tests of `src/low_level/remote`.
 const RULES: [&str; 6] = [
     "**C1** A remote client can request only what a client in the node's process can, and only in \
      its own sessions. Its key gives no access to a replica link, and a client port serves no \

@@ -63,7 +63,9 @@ def provide_image(tag: str, source: str | None, build_args: list[str], scratch: 
 
     image = f"localhost/paxos-check:{tag}"
     step(f"build {image}")
-    command = ["docker", "build", f"--file={ROOT / 'deploy/Dockerfile'}", f"--tag={image}"]
+    # The release has other packages, so it needs its own Dockerfile.
+    dockerfile = (ROOT if source else context) / "deploy/Dockerfile"
+    command = ["docker", "build", f"--file={dockerfile}", f"--tag={image}"]
     result = subprocess.run([*command, *options, str(context)], check=False)
     require(result.returncode == 0, f"cannot build {image}")
     return image

@@ -133,12 +133,12 @@ impl Parser {
     }
 
     /// Returns the memory that holds the positions of a request's arguments.
-    pub(crate) fn index_bytes(&self) -> usize {
+    pub fn index_bytes(&self) -> usize {
         self.ranges.capacity() * size_of::<Range<usize>>()
     }
 
     /// Frees the buffer if it is empty.
-    pub(crate) fn shrink(&mut self) {
+    pub fn shrink(&mut self) {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
             self.ranges = Vec::new();
@@ -524,12 +524,12 @@ fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes the header of a bulk reply. The caller writes the bytes and CRLF.
-pub(crate) fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
+pub fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
     write_length(out, b'$', bytes);
 }
 
 /// Writes the header of an array. The caller writes the items.
-pub(crate) fn write_array_head(out: &mut Vec<u8>, items: usize) {
+pub fn write_array_head(out: &mut Vec<u8>, items: usize) {
     write_length(out, b'*', items);
 }
 

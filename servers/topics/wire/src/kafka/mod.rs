@@ -175,14 +175,14 @@ pub fn decode_response<R: Wire>(header: &RequestHeader, frame: Bytes) -> Result<
 }
 
 /// Decodes the topics from the metadata with which a consumer joins a group.
-pub(crate) fn subscribed_topics(metadata: Bytes) -> Result<Vec<String>, DecodeError> {
+pub fn subscribed_topics(metadata: Bytes) -> Result<Vec<String>, DecodeError> {
     let mut reader = Reader::new(metadata, 0);
     let _version: i16 = reader.read()?;
     reader.read()
 }
 
 /// Decodes the partitions from a consumer's assignment. An empty one has none.
-pub(crate) fn assigned_partitions(assignment: Bytes) -> Result<Vec<ByTopic<i32>>, DecodeError> {
+pub fn assigned_partitions(assignment: Bytes) -> Result<Vec<ByTopic<i32>>, DecodeError> {
     if assignment.is_empty() {
         return Ok(Vec::new());
     }

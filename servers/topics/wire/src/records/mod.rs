@@ -156,7 +156,7 @@ impl Header {
     }
 
     /// Returns whether reading the records needs decompression.
-    pub(crate) fn is_compressed(&self) -> bool {
+    pub fn is_compressed(&self) -> bool {
         self.compression != Compression::None
     }
 
@@ -211,7 +211,7 @@ pub fn validate(batch: Bytes) -> Result<Bytes, BatchError> {
 
 /// Returns a control batch, which takes one offset and which consumers do not show to applications.
 /// It is the commit marker of a transaction without a producer or records.
-pub(crate) fn marker() -> Bytes {
+pub fn marker() -> Bytes {
     // Length, attributes, two deltas, a key with version 0 and type 1, a value of zeros, no headers.
     const RECORD: [u8; 17] = [32, 0, 0, 0, 8, 0, 0, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0];
 
@@ -277,7 +277,7 @@ pub fn find_timestamp(
 }
 
 /// Sets the leader epoch of consecutive, verified batches. Their checksums do not cover it.
-pub(crate) fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) {
+pub fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) {
     while let Ok(header) = Header::parse(batches) {
         (&mut batches[LEADER_EPOCH_AT..]).put_i32(epoch);
         batches = &mut batches[header.size..];

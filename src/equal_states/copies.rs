@@ -43,6 +43,19 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    /// Returns the claim of a state that is not audited, and so is never in doubt.
+    pub(crate) fn assumed() -> Self {
+        Self {
+            basis: Basis::Confirmed,
+            past: Past::default(),
+            is_in_doubt: false,
+            is_unverified: false,
+            is_unchecked: false,
+            is_chosen: false,
+            digest: None,
+        }
+    }
+
     /// Returns the slot of the last confirmation that a copy must not undo, or zero.
     pub(crate) fn confirmed_at(&self) -> Slot {
         if self.basis == Basis::Confirmed { Slot::new(self.past.latest()) } else { Slot::ZERO }

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::port::ClientLink;
 use paxos_env::time;

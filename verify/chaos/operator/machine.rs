@@ -10,6 +10,7 @@ use testkit::{Process, Rng, send_signal};
 
 use super::Target;
 use super::probe::{Probe, START_LINE};
+use crate::capabilities::must;
 use crate::layout::addresses;
 
 /// Small enough that a new replica needs a snapshot, and that a directory is quick to copy.

@@ -97,21 +97,11 @@ impl SkipFrame {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::equal_states::audit::Past;
-    use crate::equal_states::copies::Basis;
 
     #[test]
     fn layout_is_pinned() {
         let body = Body::Applied { progress: Progress { applied: 5, last_panic: 4 }, read: 6 };
-        let claim = Box::new(Claim {
-            basis: Basis::Confirmed,
-            past: Past::default(),
-            is_in_doubt: false,
-            is_unverified: false,
-            is_unchecked: true,
-            is_chosen: false,
-            digest: Some(9),
-        });
+        let claim = Box::new(Claim { digest: Some(9), is_unchecked: true, ..Claim::assumed() });
         for (trailer, tail) in [
             (None, &[][..]),
             (Some(Trailer::Claim(claim)), &[0, 2, 0, 0, 0, 1, 0, 1, 9]),

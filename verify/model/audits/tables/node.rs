@@ -8,7 +8,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use crate::equal_states::audit::{
     Findings, Marker, Past, RecordHead, Replayed, Report, Standing, Subject,
 };
-use crate::equal_states::copies::{Basis, Claim};
+use crate::equal_states::copies::Claim;
 use crate::equal_states::skips::{Cause, Entry, Instance, Note, Progress, Skips, Start};
 
 /// What has become of a slot: a bit for each of its two commands that has panicked, and [`REFUSED`].
@@ -172,15 +172,7 @@ impl Node {
         if self.runs(Library::Current) {
             return claim;
         }
-        Claim {
-            basis: Basis::Confirmed,
-            past: Past::default(),
-            is_unverified: false,
-            is_unchecked: false,
-            is_chosen: false,
-            digest: None,
-            ..claim
-        }
+        Claim { is_in_doubt: claim.is_in_doubt, ..Claim::assumed() }
     }
 
     pub(super) fn serves(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::equal_states::audit::StateAccess;
 use crate::equal_states::migration_step::MigrationStep;
 
 #[doc(hidden)]
-#[derive(Debug)]
+#[allow(missing_debug_implementations, reason = "it holds only functions")]
 pub struct Hooks<M: StateMachine> {
     /// Gives audits access to the state.
     pub state_access: Option<fn(&M) -> StateAccess>,
@@ -24,7 +24,7 @@ pub struct Hooks<M: StateMachine> {
 }
 
 #[doc(hidden)]
-#[derive(Debug)]
+#[allow(missing_debug_implementations, reason = "it holds only functions")]
 pub struct TableHooks<M: StateMachine> {
     /// Returns whether a reply says that its command has changed nothing.
     pub is_error_reply: fn(&M::Reply) -> bool,

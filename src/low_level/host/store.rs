@@ -22,7 +22,6 @@ pub(super) use self::journal::SharedJournal;
 use self::snapshots::SnapshotPool;
 use crate::base::clock::Clock;
 use crate::low_level::host::error::HostError;
-use crate::low_level::host::lock;
 use crate::runtime::driver::{END_TIMEOUT, SnapshotInit};
 use crate::runtime::mailbox::permits::Permits;
 use crate::runtime::mailbox::{JobQueue, WorkerEvent};

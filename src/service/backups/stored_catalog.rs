@@ -1,6 +1,7 @@
 //! Rebuilds the catalog from a stopped host's copy of group 0.
 
 use core::time::Duration;
+use std::sync::PoisonError;
 
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_core::port::Recovered;
@@ -32,7 +33,7 @@ pub(super) fn read_embedded(
     let mut reader = EmbeddedReader { catalog, head: None };
     copy_directory(inspection, recovered, &mut reader).map_err(text)?;
 
-    let mut catalog = reader.catalog.state.write();
+    let mut catalog = reader.catalog.state.write().unwrap_or_else(PoisonError::into_inner);
     Ok(core::mem::take(&mut catalog))
 }
 

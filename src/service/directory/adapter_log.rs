@@ -10,10 +10,9 @@
 use core::fmt;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::port::{
     Format, LoadRange, Loaded, Recovered, SnapshotReader, SnapshotStore, Storage, StorageError,
@@ -83,7 +82,7 @@ impl AdapterLog {
     }
 
     fn handles(&self) -> MutexGuard<'_, Handles> {
-        self.handles.lock()
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,11 +3,11 @@
 //! See rules G1 and G2 in protocol.md.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ids::ClusterId;
 use paxos_core::value::{CommandKind, Level};
 use paxos_env::random;
@@ -65,7 +65,7 @@ impl EmbeddedCatalog {
 impl CatalogMachine for EmbeddedCatalog {
     fn apply(&self, entry: &[u8]) -> Result<(), String> {
         let Some((number, command)) = self.decode::<(u64, Command)>(entry)? else { return Ok(()) };
-        let outcome = self.state.write().execute(command);
+        let outcome = self.state.write().unwrap_or_else(PoisonError::into_inner).execute(command);
 
         if let Some(caller) = self.callers().remove(&number) {
             // The caller may have stopped waiting.
@@ -76,12 +76,12 @@ impl CatalogMachine for EmbeddedCatalog {
     }
 
     fn snapshot(&self) -> Result<Bytes, String> {
-        self.encode(&*self.state.read())
+        self.encode(&*self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn restore(&self, image: &[u8]) -> Result<(), String> {
         let catalog = self.decode(image)?.unwrap_or_default();
-        *self.state.write() = catalog;
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = catalog;
         self.changed.notify_one();
         Ok(())
     }

@@ -1,9 +1,8 @@
 //! A token bucket that limits checks and repairs.
 
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use parking_lot::Mutex;
 use paxos_core::ids::Time;
 
 /// A budget that is spent in units of time, and refills as time passes. Clones share it.
@@ -13,12 +12,12 @@ pub(crate) struct Budget(Arc<Mutex<Time>>);
 impl Budget {
     /// Returns the earliest time at which no more than `burst` is spent in advance.
     pub(crate) fn available_at(&self, burst: Duration, now: Time) -> Time {
-        let full_at = *self.0.lock();
+        let full_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         now.after(full_at.since(now).saturating_sub(burst))
     }
 
     pub(crate) fn spend(&self, amount: Duration, now: Time) {
-        let mut full_at = self.0.lock();
+        let mut full_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *full_at = now.max(*full_at).after(amount);
     }
 }

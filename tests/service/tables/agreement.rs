@@ -29,7 +29,7 @@ impl<const BUILD: u8> TableApp for Register<BUILD> {
     }
 }
 
-/// **H28** While the last build list has several builds, tables give no reply or answer from a slot
+/// **H28** While the last build list has another build than their own, tables give no reply or answer from a slot
 /// until most voters have had their digest at that slot or a later one.
 #[test]
 fn h28_write_that_only_an_edited_index_accepts_is_neither_answered_nor_read() {

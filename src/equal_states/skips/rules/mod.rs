@@ -198,10 +198,10 @@ impl Skips {
         self.log.list_before(slot).is_some()
     }
 
-    /// Returns whether that list has several builds.
+    /// Returns whether that list has another build than this replica's, which it may omit.
     pub(crate) fn builds_differ_at(&self, slot: Slot) -> Option<bool> {
         let listed = self.log.list_before(slot)?;
-        Some(listed.iter().any(|one| one.build != listed[0].build))
+        Some(listed.iter().any(|one| one.build != self.own.build))
     }
 
     /// Returns whether a slot is known to have been applied whole, or the record will show that.

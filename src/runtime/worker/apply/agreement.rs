@@ -5,7 +5,7 @@ use paxos_core::ids::Slot;
 use super::Untyped;
 use crate::runtime::mailbox::AuditEvent;
 
-/// Present while the last build list has several builds.
+/// Present while the last build list has another build than this replica's.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MixedBuilds {
     /// The last slot that has changed the tables since then.

@@ -60,7 +60,9 @@ impl<Q: Send + 'static, A: Send + 'static> ReadsBeside<Q, A> {
     /// Answers the reads, once most voters have agreed on the slot `unagreed`. Rule H28.
     pub(super) fn start(self, unagreed: Option<Slot>) {
         let Self { answer_queries, queries, mut callers } = self;
-        match unagreed {
+        // Only stale reads come due without a leader, and those must not need the peers.
+        let has_leader = |_: &Slot| *callers.shared.leadership.borrow() != Leadership::Unknown;
+        match unagreed.filter(has_leader) {
             _ if queries.is_empty() => {}
             None => drop(spawn_task(answer_queries(queries, Box::new(callers)))),
             Some(slot) => drop(spawn_task(Box::pin(async move {
@@ -108,9 +110,7 @@ impl<A: Send> Callers<A> {
         loop {
             let Slots { agreed, discarded } = *agreed_rx.borrow_and_update();
             let is_lost = discarded >= slot || self.shared.is_diverged();
-            // Only stale reads come due without a leader, and those must not need the peers.
-            let is_alone = *self.shared.leadership.borrow() == Leadership::Unknown;
-            if !is_lost && (agreed >= slot || is_alone) {
+            if !is_lost && agreed >= slot {
                 return true;
             }
 

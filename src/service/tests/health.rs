@@ -46,7 +46,8 @@ async fn reported_problems_and_a_stuck_query_show_in_health_and_metrics() {
         ready(&node).await;
     }
 
-    node.problems().report(Problem::unready("state_damaged", "the key \"Ada\"", "wait"));
+    let damage = Problem::unready("state_damaged", "the key \"Ada\"", "wait");
+    node.problems().report(damage.quoting_data());
     let page = node.probes().get("/readyz").body;
     assert!(page.contains("state_damaged") && !page.contains("Ada"), "{page}");
     node.problems().clear("state_damaged");

@@ -337,8 +337,10 @@ mod tests {
         for id in 60_000..61_000 {
             past.add(ReplicaId::new(id), Slot::new(u64::MAX));
         }
-        let report = frame(u64::MAX, FIELDS_MAX).into_report().expect("it holds a report");
-        let largest = with_past(report, past);
+        let AuditFrame::ReportWithPast(report, ..) = frame(u64::MAX, FIELDS_MAX) else {
+            panic!("the frame holds a report");
+        };
+        let largest = with_past(*report, past);
         assert_eq!(AuditFrame::decode(&largest.encode()), Some(largest));
         assert_eq!(AuditFrame::decode(&frame(7, FIELDS_MAX + 1).encode()), None);
     }

@@ -16,7 +16,9 @@ use std::sync::{Mutex, PoisonError};
 /// The distance from a client port to its peer port in `kv` and `consistent-core`.
 pub const PEER_PORT_OFFSET: u16 = 100;
 
-const FIRST_PORT: u16 = 10_000;
+/// The nodes of the released fixtures ask their recorded addresses whether they are a copy. Those are
+/// just above a multiple of 100, where no block's first ports may therefore lie.
+const FIRST_PORT: u16 = 10_050;
 const BLOCK_PORTS: u16 = 2 * PEER_PORT_OFFSET;
 const BLOCKS: u16 = 110;
 

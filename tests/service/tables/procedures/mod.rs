@@ -61,7 +61,7 @@ struct Procedure {
 macro_rules! procedures {
     ($($name:ident: [$($release:ident),+], $steps:expr $(, $collide:expr)?;)+) => {$(
         #[test]
-        #[ignore = "slow"]
+        #[ignore = "long: repeats a rollout"]
         fn $name() {
             const RULES: &[fn(u32, &str, &str) -> bool] = &[$($collide,)? |_, _, _| false];
             const PROCEDURE: Procedure = Procedure {

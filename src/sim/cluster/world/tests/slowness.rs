@@ -126,6 +126,8 @@ fn failover_is_fast_again_after_a_slow_spell() {
 fn narrow_links_carry_their_rate_and_the_excess_is_refused() {
     const BYTES: usize = 100_000;
     let cluster = Cluster::ready(NARROW);
+    // A burst right after the first election may move the leader, which this test is not about.
+    cluster.world.run_for(2 * SECOND).unwrap();
     let leader = cluster.leader().unwrap().0;
     let counted_from = cluster.world.now() + 15 * SECOND;
 

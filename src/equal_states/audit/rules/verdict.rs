@@ -104,7 +104,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
                     && state.differs_from(theirs)
             });
 
-        // Rule H29.
+        // A recomputation that began earlier has corrected more commands. Rule H29.
         let recomputed = agreeing().filter(|(_, other, _)| other.is_recomputed);
         let start = recomputed.map(|(_, other, _)| other.restored).min();
         let is_partial = report.is_recomputed

@@ -132,7 +132,7 @@ pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, Se
 /// Fails if a setting is missing, the cluster uses another codec, or no member answers within the
 /// request timeout.
 pub async fn connect<A: AppType>(settings: Settings) -> Result<AppClient<A>, ServiceError> {
-    HostClient::connect_main(settings).await.map(AppClient::new)
+    HostClient::connect_main(settings).await.map(|group| AppClient { group })
 }
 
 /// Like [`connect`], for a [`StateMachine`] whose nodes call [`Service::serve_clients`].

@@ -145,35 +145,23 @@ impl<M: StateMachine> Client<M> {
         Ok(outcome?.reply)
     }
 
-    /// Like [`Client::execute_all_at`], but returns only the replies.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::execute`], for all commands together.
-    pub async fn execute_all(
-        &self,
-        commands: Vec<M::Command>,
-    ) -> Result<Vec<M::Reply>, ClientError> {
-        self.execute_all_at(commands).await.map(|applied| applied.reply)
-    }
-
     /// Applies several commands exactly once, in order and with no other command between them.
-    /// Returns their slot and one reply each.
+    /// Returns one reply each.
     ///
     /// Either all reach the state machine or none does; there is no rollback if the state machine
     /// refuses one. The group costs about as much as a single call, so it raises throughput
-    /// severalfold. An empty group sends nothing and returns slot zero.
+    /// severalfold. An empty group sends nothing.
     ///
     /// # Errors
     ///
     /// As [`Client::execute`]. [`Rejection::TooLarge`] unless the commands, each counted with its
     /// own header, fit in one batch ([`crate::Config::batch_bytes_max`]).
-    pub async fn execute_all_at(
+    pub async fn execute_all(
         &self,
         commands: Vec<M::Command>,
-    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
+    ) -> Result<Vec<M::Reply>, ClientError> {
         if commands.is_empty() {
-            return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
+            return Ok(Vec::new());
         }
 
         let event = self.begin(Kind::Write);
@@ -184,7 +172,7 @@ impl<M: StateMachine> Client<M> {
         drop(commands);
         let outcome = self.execute_once(payload, self.deadline(), ReplyTo::GROUP, &event).await;
         event.finish_group::<M>(&outcome);
-        outcome
+        Ok(outcome?.reply)
     }
 
     /// Like [`Client::execute`], but also returns the command's slot.
@@ -289,7 +277,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Like [`Client::execute_in_session`], for a group of commands as in
-    /// [`Client::execute_all_at`]. An empty group is still written to the log.
+    /// [`Client::execute_all`]. An empty group is still written to the log.
     ///
     /// # Errors
     ///

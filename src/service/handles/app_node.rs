@@ -2,9 +2,8 @@
 
 use core::fmt;
 use core::ops::Deref;
-use core::time::Duration;
 
-use paxos_core::ids::{SessionId, Slot};
+use paxos_core::ids::Slot;
 
 use crate::app::{Query, QueryHandler};
 use crate::low_level::node::command_stream::CommandStream;
@@ -12,18 +11,18 @@ use crate::service::error::ServiceError;
 use crate::service::handles::service::Service;
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
 use crate::types::error::ClientError;
-use crate::types::request::{Applied, Consistency, SessionRequest};
+use crate::types::request::Consistency;
 
 /// A node that replicates an [`App`](crate::App), started by [`crate::open`]. Cheap to clone.
 /// `open_tables` returns one too, whose reads get a `View` of the tables.
 ///
-/// Any node accepts commands and reads. It dereferences to [`Service`], which has
+/// Any node accepts the commands and reads of a [`Group`]. It dereferences to [`Service`], which has
 /// [`ready`](Service::ready), [`health`](Service::health),
 /// [`while_leading`](Service::while_leading), [`prometheus`](Service::prometheus),
 /// [`shutdown`](Service::shutdown) and the membership.
 pub struct AppNode<A: AppType> {
     service: Service<A::Machine>,
-    group: Group<A>,
+    pub(super) group: Group<A>,
     queries: QueryHandler<A::State>,
 }
 
@@ -57,53 +56,6 @@ impl<A: AppType> AppNode<A> {
         Self { group: Group::main(&service.parts.routing), service, queries }
     }
 
-    /// Returns a handle of the main group.
-    pub fn group(&self) -> Group<A> {
-        self.group.clone()
-    }
-
-    /// Replicates `command`, applies it exactly once and returns the reply. It is retried through
-    /// leader changes until the request timeout, five seconds by default.
-    ///
-    /// # Errors
-    ///
-    /// After [`ClientError::Rejected`] the command was not applied, and
-    /// [`ClientError::is_retryable`] says whether to send it again. After [`ClientError::Unknown`]
-    /// it may have been applied, or may still be.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not withdraw the command.
-    pub async fn execute(&self, command: A::Request) -> Result<A::Response, ClientError> {
-        self.group.execute(command).await
-    }
-
-    /// Like [`AppNode::execute`], but also returns the command's slot.
-    ///
-    /// # Errors
-    ///
-    /// As [`AppNode::execute`].
-    pub async fn execute_at(
-        &self,
-        command: A::Request,
-    ) -> Result<Applied<A::Response>, ClientError> {
-        self.group.execute_at(command).await
-    }
-
-    /// Applies several commands in order, with no other command between them, for about the cost of
-    /// one.
-    ///
-    /// # Errors
-    ///
-    /// As [`AppNode::execute`], for all commands together. If tables refuse or skip some of them,
-    /// the others still apply, and the error is [`ClientError::PartlyApplied`].
-    pub async fn execute_all(
-        &self,
-        commands: Vec<A::Request>,
-    ) -> Result<Vec<A::Response>, ClientError> {
-        self.group.execute_all(commands).await
-    }
-
     /// Runs `read` on this node's state once that includes every command acknowledged before this
     /// call, on any node: the read is linearizable. The commands of an `App` wait while it
     /// runs, so keep it short. Those of a `TableApp` do not.
@@ -129,15 +81,6 @@ impl<A: AppType> AppNode<A> {
         read: impl FnOnce(&A::State) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read_with(consistency, read).await
-    }
-
-    /// Executes a command and adds it to `token`. See [`Group::execute_with_token`].
-    pub async fn execute_with_token(
-        &self,
-        token: &mut SessionToken,
-        command: A::Request,
-    ) -> Result<A::Response, ClientError> {
-        self.group.execute_with_token(token, command).await
     }
 
     /// Reads a state that includes what `token` has seen. See [`Group::read_with_token`].
@@ -194,40 +137,5 @@ impl<A: AppType> AppNode<A> {
     /// Call it on every node, right after [`crate::open`].
     pub fn serve_queries<Q: Query<A::State>>(&self) {
         self.queries.set::<Q>();
-    }
-
-    /// Opens a session that lasts until it is closed or idle for `ttl`.
-    ///
-    /// [`AppNode::execute`] needs none. A session is for retries that the caller makes itself,
-    /// through another node or after [`ClientError::Unknown`].
-    ///
-    /// # Errors
-    ///
-    /// As [`AppNode::execute`]. It is always safe to call again.
-    pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
-        self.group.open_session(ttl).await
-    }
-
-    /// Sends a command that is applied at most once, however often and through whichever nodes it
-    /// is sent with the same `request`.
-    ///
-    /// # Errors
-    ///
-    /// As [`crate::Client::execute_in_session`].
-    pub async fn execute_in_session(
-        &self,
-        request: SessionRequest,
-        command: A::Request,
-    ) -> Result<Applied<A::Response>, ClientError> {
-        self.group.execute_in_session(request, command).await
-    }
-
-    /// Closes a session, which frees its records.
-    ///
-    /// # Errors
-    ///
-    /// As [`AppNode::execute`]. It is always safe to call again.
-    pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
-        self.group.close_session(session).await
     }
 }

@@ -4,6 +4,7 @@
 
 pub(super) mod app_client;
 pub(super) mod app_node;
+mod group_calls;
 mod host_groups;
 pub(super) mod host_service;
 pub(super) mod opener;

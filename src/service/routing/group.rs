@@ -17,7 +17,7 @@ use crate::service::groups::GroupError;
 use crate::service::leading::{self, LeaderTask, Leading};
 use crate::types::error::{ClientError, PANIC_TAG, Rejection};
 use crate::types::machine::StateMachine;
-use crate::types::request::{Applied, Delivery, SessionRequest};
+use crate::types::request::{Applied, SessionRequest};
 
 /// A handle of one group, wherever its replicas are. Cheap to clone.
 ///
@@ -111,9 +111,7 @@ impl<T: GroupType> Group<T> {
         command: T::Request,
     ) -> impl Future<Output = Result<T::Response, ClientError>> + Send {
         // Each `async fn` around the target's future would hold another copy of the command.
-        self.target
-            .execute(Delivery::ExactlyOnce, command)
-            .map(|applied| Ok(Self::response(applied?)?.reply))
+        self.target.execute(command).map(|applied| Ok(Self::response(applied?)?.reply))
     }
 
     /// Like [`Group::execute`], but also returns the command's slot.
@@ -121,16 +119,7 @@ impl<T: GroupType> Group<T> {
         &self,
         command: T::Request,
     ) -> impl Future<Output = Result<Applied<T::Response>, ClientError>> + Send {
-        self.execute_with(Delivery::ExactlyOnce, command)
-    }
-
-    /// Like [`Group::execute_at`], with a choice of delivery guarantee.
-    pub fn execute_with(
-        &self,
-        delivery: Delivery,
-        command: T::Request,
-    ) -> impl Future<Output = Result<Applied<T::Response>, ClientError>> + Send {
-        self.target.execute(delivery, command).map(|applied| Self::response(applied?))
+        self.target.execute(command).map(|applied| Self::response(applied?))
     }
 
     /// Applies several commands in order, with no other command between them, for about the cost of
@@ -138,12 +127,27 @@ impl<T: GroupType> Group<T> {
     ///
     /// # Errors
     ///
-    /// As [`Group::execute`], for all commands together, or [`ClientError::PartlyApplied`].
+    /// As [`Group::execute`], for all commands together. If tables refuse or skip some of them, the
+    /// others still apply, and the error is [`ClientError::PartlyApplied`].
     pub async fn execute_all(
         &self,
         commands: Vec<T::Request>,
     ) -> Result<Vec<T::Response>, ClientError> {
-        Self::responses(self.target.execute_all(commands).await?.reply)
+        let replies = self.target.execute_all(commands).await?;
+        let mut responses = Vec::with_capacity(replies.len());
+        let mut refused = Vec::new();
+        for (position, reply) in replies.into_iter().enumerate() {
+            match T::response(reply) {
+                Ok(response) => responses.push(response),
+                Err(reason) => refused.push((position, reason)),
+            }
+        }
+
+        if refused.is_empty() {
+            Ok(responses)
+        } else {
+            Err(ClientError::PartlyApplied { refused: refused.into() })
+        }
     }
 
     /// Opens a session of this group that lasts until it is closed or idle for `ttl`.
@@ -245,24 +249,5 @@ impl<T: GroupType> Group<T> {
             ClientError::Rejected(panic.map_or(Rejection::Codec(reason), Rejection::Panicked))
         };
         Ok(Applied { slot: applied.slot, reply: T::response(applied.reply).map_err(refused)? })
-    }
-
-    pub(super) fn responses(
-        replies: Vec<<T::Machine as StateMachine>::Reply>,
-    ) -> Result<Vec<T::Response>, ClientError> {
-        let mut responses = Vec::with_capacity(replies.len());
-        let mut refused = Vec::new();
-        for (position, reply) in replies.into_iter().enumerate() {
-            match T::response(reply) {
-                Ok(response) => responses.push(response),
-                Err(reason) => refused.push((position, reason)),
-            }
-        }
-
-        if refused.is_empty() {
-            Ok(responses)
-        } else {
-            Err(ClientError::PartlyApplied { refused: refused.into() })
-        }
     }
 }

@@ -148,15 +148,16 @@ impl<M: StateMachine> Target<M> {
 
     pub(super) async fn execute(
         &self,
-        delivery: Delivery,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
+        const ONCE: Delivery = Delivery::ExactlyOnce;
+
         let hosted = match self {
             Self::Pinned(pinned) => {
                 let replica = pinned.started(Kind::Write).await?;
-                return replica.client.execute_with(delivery, command).await;
+                return replica.client.execute_with(ONCE, command).await;
             }
-            Self::Remote(remote) => return remote.routed.encode_and_send(delivery, command).await,
+            Self::Remote(remote) => return remote.routed.encode_and_send(ONCE, command).await,
             Self::Hosted(hosted) => hosted,
         };
 
@@ -167,27 +168,27 @@ impl<M: StateMachine> Target<M> {
             event.check(client.wait_for_level().await)?;
             event.check(client.check_admission())?;
             let payload = event.check(client.encode(&command))?;
-            let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND, &event).await;
+            let outcome = client.execute_encoded(ONCE, payload, ReplyTo::COMMAND, &event).await;
             let Some(routed) = hosted.fallback(&outcome, began) else {
                 event.finish_write(&outcome, hooks::is_error_reply::<M>);
                 return outcome;
             };
-            return event.lend(Box::pin(routed.encode_and_send(delivery, command))).await;
+            return event.lend(Box::pin(routed.encode_and_send(ONCE, command))).await;
         }
-        event.lend(hosted.routed.encode_and_send(delivery, command)).await
+        event.lend(hosted.routed.encode_and_send(ONCE, command)).await
     }
 
     pub(super) async fn execute_all(
         &self,
         commands: Vec<M::Command>,
-    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
+    ) -> Result<Vec<M::Reply>, ClientError> {
         let hosted = match self {
             Self::Pinned(pinned) => {
-                return pinned.started(Kind::Write).await?.client.execute_all_at(commands).await;
+                return pinned.started(Kind::Write).await?.client.execute_all(commands).await;
             }
             Self::Hosted(hosted) if !commands.is_empty() => hosted,
             Self::Hosted(Hosted { routed, .. }) | Self::Remote(Remote { routed, .. }) => {
-                return Box::pin(routed.execute_all_at(commands)).await;
+                return Box::pin(routed.execute_all(commands)).await;
             }
         };
 
@@ -203,11 +204,11 @@ impl<M: StateMachine> Target<M> {
                 .await;
             let Some(routed) = hosted.fallback(&outcome, began) else {
                 event.finish_group::<M>(&outcome);
-                return outcome;
+                return Ok(outcome?.reply);
             };
-            return event.lend(Box::pin(routed.execute_all_at(commands))).await;
+            return event.lend(Box::pin(routed.execute_all(commands))).await;
         }
-        event.lend(Box::pin(hosted.routed.execute_all_at(commands))).await
+        event.lend(Box::pin(hosted.routed.execute_all(commands))).await
     }
 }
 

@@ -21,7 +21,7 @@ use crate::low_level::remote::wire::Version;
 use crate::runtime::pipeline::timeline::Kind;
 use crate::types::error::{ClientError, Rejection, TokenError};
 use crate::types::machine::StateMachine;
-use crate::types::request::{Applied, Consistency, SessionRequest};
+use crate::types::request::{Applied, Consistency};
 
 fn rejected(error: TokenError) -> ClientError {
     ClientError::Rejected(Rejection::Token(error))
@@ -51,40 +51,12 @@ impl<T: GroupType> Group<T> {
         token: &mut SessionToken,
         command: T::Request,
     ) -> Result<T::Response, ClientError> {
-        self.record_write(token, self.execute_at(command)).await
-    }
-
-    /// Like [`Group::execute_all`], and adds the commands to `token`.
-    pub async fn execute_all_with_token(
-        &self,
-        token: &mut SessionToken,
-        commands: Vec<T::Request>,
-    ) -> Result<Vec<T::Response>, ClientError> {
-        let replies = self.record_write(token, self.target.execute_all(commands)).await?;
-        Self::responses(replies)
-    }
-
-    /// Like [`Group::execute_in_session`], and adds the command to `token`.
-    pub async fn execute_in_session_with_token(
-        &self,
-        token: &mut SessionToken,
-        request: SessionRequest,
-        command: T::Request,
-    ) -> Result<T::Response, ClientError> {
-        self.record_write(token, self.execute_in_session(request, command)).await
-    }
-
-    async fn record_write<R>(
-        &self,
-        token: &mut SessionToken,
-        write: impl Future<Output = Result<Applied<R>, ClientError>>,
-    ) -> Result<R, ClientError> {
         let event = begin(Kind::Write, self.id());
         let located = event.lend(self.target.locate(self.id(), Kind::Write)).await;
         let (cluster, log) = event.check(located)?;
         event.check(floor_in(log, cluster, token))?;
 
-        let outcome = event.lend(write).await;
+        let outcome = event.lend(self.execute_at(command)).await;
         if let Ok(Applied { slot, .. }) | Err(ClientError::ReplyNotKept { slot }) = &outcome {
             token.advance(cluster, log.original, log.at(*slot)).expect("the token was checked");
         }

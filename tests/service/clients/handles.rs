@@ -128,3 +128,37 @@ fn remote_client_follows_the_cluster_to_addresses_that_it_was_never_given() {
         }
     });
 }
+
+#[test]
+fn node_client_and_group_take_the_same_calls() {
+    macro_rules! count_with {
+        ($handle:expr, $word:literal) => {
+            let handle = $handle.with_timeout(PATIENCE);
+            let count = || Count($word.into());
+            let mut token = paxos::SessionToken::new();
+            let mut counts = handle.query_changes(count());
+            assert_eq!(counts.next().await, Ok(0));
+
+            assert_eq!(handle.execute_with_token(&mut token, $word.into()).await, Ok(1));
+            assert_eq!(handle.query_with_token(&mut token, count()).await, Ok(1));
+            assert_eq!(counts.next().await, Ok(1));
+
+            let slot = handle.execute_at($word.into()).await.unwrap().slot;
+            assert_eq!(handle.query_with(paxos::Consistency::AtLeast(slot), count()).await, Ok(2));
+            assert_eq!(handle.execute_all(vec![$word.into(); 2]).await, Ok(vec![3, 4]));
+            assert_eq!(handle.query(count()).await, Ok(4));
+            assert_eq!(handle.query_until(count(), Some).await, Ok(4));
+        };
+    }
+
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        nodes.iter().for_each(AppNode::serve_queries::<Count>);
+        let client = connect::<Words>(site.listing(0, &[0])).await.unwrap();
+
+        count_with!(nodes[0].clone(), "node");
+        count_with!(nodes[1].group(), "group");
+        count_with!(client, "client");
+    });
+}

@@ -25,7 +25,7 @@ fn lone_node_serves_exactly_the_tokens_that_it_has_caught_up_with() {
 
         let mut tokens: [SessionToken; 4] = Default::default();
         nodes[0].execute_with_token(&mut tokens[0], 1).await.unwrap();
-        client.group().execute_all_with_token(&mut tokens[1], vec![2, 3]).await.unwrap();
+        client.execute_with_token(&mut tokens[1], 5).await.unwrap();
         for node in &nodes[..2] {
             assert_eq!(node.read_with_token(&mut tokens[1].clone(), total).await, Ok(6));
         }
@@ -39,7 +39,7 @@ fn lone_node_serves_exactly_the_tokens_that_it_has_caught_up_with() {
         cluster.stop(0).await;
         let lagging = cluster.open(2, Counter(0)).await.unwrap();
         assert_eq!(lagging.read_with_token(&mut SessionToken::new(), total).await, Ok(0));
-        let impatient = lagging.group().with_timeout(Duration::from_millis(50));
+        let impatient = lagging.clone().with_timeout(Duration::from_millis(50));
         for token in &tokens {
             let outcome =
                 impatient.read_with_token(&mut token.to_string().parse().unwrap(), total).await;

@@ -19,7 +19,6 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use paxos_core::ids::Slot;
 use paxos_core::port::ClientConnector;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -229,19 +228,13 @@ impl<M: StateMachine> RemoteClient<M> {
         &self,
         commands: Vec<M::Command>,
     ) -> Result<Vec<M::Reply>, ClientError> {
-        self.execute_all_at(commands).await.map(|applied| applied.reply)
-    }
-
-    pub(crate) async fn execute_all_at(
-        &self,
-        commands: Vec<M::Command>,
-    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
         if commands.is_empty() {
-            return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
+            return Ok(Vec::new());
         }
         let payload = Payload::group(&*self.codec, &commands);
         drop(commands);
-        self.send_as(encoded(payload.map(CallKind::ExactlyOnce)), has_error_reply::<M, _>).await
+        let kind = encoded(payload.map(CallKind::ExactlyOnce));
+        Ok(self.send_as(kind, has_error_reply::<M, _>).await?.reply)
     }
 
     /// Sends a command, unless it failed to encode, and decodes its reply.

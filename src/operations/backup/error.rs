@@ -66,7 +66,7 @@ pub enum BackupError {
     /// A stopped replica's state is in files that only the application can read.
     #[error(
         "the state of {0} is in the application's own files, so a stopped replica cannot be \
-         exported: start the node and export then. With --as-is, that needs no quorum"
+         exported: start the node, and export it while it runs. If it then has no quorum, add --as-is"
     )]
     StateOnDisk(GroupId),
     /// A running node could not confirm that it has every acknowledged write.

@@ -122,6 +122,10 @@ pub(crate) fn export(
     }
 
     let recovered = inspection.recovered()?;
+    // This comes first, because the next error recommends an export that would also fail.
+    if recovered.snapshot.as_ref().and_then(|meta| inspection.shallow_snapshot(meta)).is_some() {
+        return Err(BackupError::StateOnDisk(recovered.format.group));
+    }
     // A peer refuses a directory that is an old copy.
     let is_current = inspection.refused().is_none() && has_every_chosen_value(&recovered);
     if required == Writes::Acknowledged && !is_current {

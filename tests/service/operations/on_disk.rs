@@ -409,7 +409,9 @@ async fn group_with_two_stopped_replicas_waits_for_recover_groups() {
 async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     site.cluster.stop(2).await;
-    site.operator().refuses("export --as-is --group 1 2 file", "the application's own files").await;
+    for export in ["export --group 1 2 file", "export --as-is --group 1 2 file"] {
+        site.operator().refuses(export, "the application's own files").await;
+    }
     assert!(!fs::is_present(site.root.join("file")));
 
     site.operator().prints("backup 0 backups", "backups").await;

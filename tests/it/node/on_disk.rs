@@ -598,3 +598,21 @@ fn receiver_without_space_reports_it_and_catches_up_once_it_has_some() {
         assert!(!has_failed_image(&third));
     });
 }
+
+#[test]
+fn sender_whose_disk_was_full_makes_the_image_as_soon_as_it_has_space() {
+    simulate(async {
+        let disks = Disks::new(3);
+        let nodes = without_third(&disks).await;
+        disks.logs[..2].iter().for_each(|log| log.set_capacity(Some(3 << 20)));
+        let third = disks.start(2).await;
+        until("the problem", || nodes.iter().any(has_failed_image)).await;
+        // Meanwhile it asks the other peer too. Each backs off for ten seconds.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+
+        disks.logs[..2].iter().for_each(|log| log.set_capacity(None));
+        let freed = tokio::time::Instant::now();
+        until("the image", || third.metrics().snapshots_received > 0).await;
+        assert!(freed.elapsed() < Duration::from_secs(2), "{:?}", freed.elapsed());
+    });
+}

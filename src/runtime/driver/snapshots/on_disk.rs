@@ -49,6 +49,8 @@ pub(super) struct OnDisk {
     image_bytes: u64,
     /// When an image last could not be made or received.
     failed_at: Option<Time>,
+    /// Whether a full image did not fit on the disk at the last measurement.
+    lacks_space: bool,
     /// The prefix of a lagging peer that keeps the log over its budget, and since when.
     blocked: Option<(Slot, Time)>,
     /// Whether a forced recovery has chosen this replica, so that no leader will extend its replay.
@@ -73,6 +75,7 @@ impl OnDisk {
             state_bytes,
             image_bytes: 0,
             failed_at: None,
+            lacks_space: false,
             blocked: None,
             is_survivor: false,
         }

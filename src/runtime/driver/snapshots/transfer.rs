@@ -264,6 +264,7 @@ impl Snapshots {
             SnapshotEvent::SavedCopied(saved) => self.on_copy_saved(deps, saved, now),
             SnapshotEvent::ViewPolled(id, polled) => self.on_view_polled(deps.env, id, polled, now),
             SnapshotEvent::Space(free_bytes) => {
+                self.retry_image_if_it_fits(free_bytes);
                 self.abandon_views_if_short(deps, free_bytes, now);
                 self.interrupt_copy_if_short(deps.env, free_bytes, now);
                 self.begin_copy_if_it_fits(deps, free_bytes, now);

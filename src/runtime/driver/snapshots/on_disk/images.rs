@@ -17,6 +17,7 @@ use crate::runtime::driver::{Env, Log};
 use crate::runtime::mailbox::{ApplyMsg, Image, OpenRequest, SnapshotJob};
 use crate::runtime::snapshot::frame::{Name, SnapshotFrame};
 use crate::runtime::snapshot::status::SnapshotInfo;
+use crate::runtime::worker::snapshot::margin_bytes;
 use crate::types::error::MakeSnapshotError;
 
 /// The problem that lasts from a failed image until one succeeds, or for [`FAILURE_MEMORY`].
@@ -102,7 +103,11 @@ impl Snapshots {
             return answer;
         }
 
-        if !self.has_state_above(deps, above, now) || !self.maker.retry.is_due(now) {
+        if !self.has_state_above(deps, above, now) {
+            return nothing;
+        }
+        if !self.maker.retry.is_due(now) {
+            self.submit_snapshot_job(SnapshotJob::MeasureSpace);
             return nothing;
         }
 
@@ -110,6 +115,17 @@ impl Snapshots {
         on_disk.pins.on_request(from, above, now);
         let preparing = SnapshotFrame::Preparing { bytes: on_disk.state_bytes };
         if deps.links.releases().has_announced(from) { preparing } else { nothing }
+    }
+
+    /// Ends the backoff when a full disk has space again. It may last for minutes, and the group may
+    /// have no quorum without the peer that waits.
+    pub(in super::super) fn retry_image_if_it_fits(&mut self, free_bytes: u64) {
+        let Some(on_disk) = &mut self.on_disk else { return };
+        let bytes = on_disk.state_bytes;
+        let fits = free_bytes >= bytes.saturating_add(margin_bytes(bytes));
+        if core::mem::replace(&mut on_disk.lacks_space, !fits) && fits {
+            self.maker.retry.succeeded();
+        }
     }
 
     /// Returns whether this node can copy a state of a slot above `above`.
@@ -218,6 +234,7 @@ impl Snapshots {
         let failure = result.as_ref().err().map(ToString::to_string);
         if let Some(cause) = &failure {
             on_disk.fail_backups(cause);
+            self.submit_snapshot_job(SnapshotJob::MeasureSpace);
         }
         self.report_image(env, failure, now);
     }

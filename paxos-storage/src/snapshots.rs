@@ -28,6 +28,7 @@ mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -69,11 +70,12 @@ pub(crate) fn block_bytes_fit(block_bytes: u32) -> bool {
 #[derive(Debug)]
 pub(crate) struct Snapshots<F: FileSystem> {
     kept: Arc<Mutex<StoreState<F>>>,
+    activity: Arc<AtomicU64>,
 }
 
 impl<F: FileSystem> Clone for Snapshots<F> {
     fn clone(&self) -> Self {
-        Self { kept: Arc::clone(&self.kept) }
+        Self { kept: Arc::clone(&self.kept), activity: Arc::clone(&self.activity) }
     }
 }
 
@@ -116,6 +118,7 @@ impl<F: FileSystem> Snapshots<F> {
             groups: groups.collect(),
             next,
             turns: 0,
+            activity: Arc::default(),
             suspects: BTreeMap::new(),
             removal: Removal::default(),
             ready: false,
@@ -124,7 +127,7 @@ impl<F: FileSystem> Snapshots<F> {
 
         kept.set_damaged_aside()?;
         kept.sweep(retired)?;
-        Ok(Self { kept: Arc::new(Mutex::new(kept)) })
+        Ok(Self { activity: Arc::clone(&kept.activity), kept: Arc::new(Mutex::new(kept)) })
     }
 
     /// Adds groups without snapshots.
@@ -163,6 +166,12 @@ impl<F: FileSystem> Snapshots<F> {
         self.kept().delete_durably(groups)
     }
 
+    /// Returns a count of bytes that shows, without waiting, by how much the usage may have grown. An
+    /// image counts as it is written, and again when it is finished and needs space for its successor.
+    pub(crate) fn activity(&self) -> u64 {
+        self.activity.load(Ordering::Relaxed)
+    }
+
     /// Returns the disk usage, or `None` if that would mean waiting for the store.
     pub(crate) fn usage(&self) -> Option<SnapshotUsage> {
         let kept = self.kept.try_lock().ok()?;
@@ -175,7 +184,7 @@ impl<F: FileSystem> Snapshots<F> {
             let replaced = images.filter(|meta| meta.slot >= group.kept_below);
             let is_writing = group.making.is_some() || group.receiving.is_some();
             transient += replaced.map(|meta| meta.bytes).sum::<u64>();
-            transient += if is_writing { group.written } else { 0 };
+            transient += if is_writing { group.written.min(newest) } else { 0 };
 
             largest[0] = newest.max(largest[0]);
             largest.sort_unstable();
@@ -417,6 +426,8 @@ struct StoreState<F: FileSystem> {
     next: u64,
     /// The number of writers so far.
     turns: u64,
+    /// See [`Snapshots::activity`].
+    activity: Arc<AtomicU64>,
     /// The files to check at the next cleanup, each with the group that may still need it.
     suspects: BTreeMap<String, Option<GroupId>>,
     /// Whether this incarnation has made the directory's entry durable.
@@ -457,6 +468,7 @@ impl<F: FileSystem> StoreState<F> {
 
     fn note_written(&mut self, group: GroupId, bytes: u64) {
         if let Some(group) = self.groups.get_mut(&group) {
+            self.activity.fetch_add(bytes.saturating_sub(group.written), Ordering::Relaxed);
             group.written = bytes;
         }
     }
@@ -568,6 +580,7 @@ impl<F: FileSystem> StoreState<F> {
         self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
         self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
         self.take_finished(manifest);
+        self.activity.fetch_add(meta.bytes, Ordering::Relaxed);
         Ok(())
     }
 

@@ -381,7 +381,7 @@ impl<F: FileSystem> Wal<F> {
 
     fn measure_space(&mut self) {
         if let Phase::Running { log, snapshots, .. } = &mut self.phase {
-            log.measure_space(|| snapshots.usage());
+            log.measure_space(snapshots);
         }
     }
 

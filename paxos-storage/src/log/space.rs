@@ -3,7 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - With ample space, the disk is measured only when a segment is added or freed.
+//! - With ample space, the disk is measured only when a segment is added or freed, or the images have
+//!   grown by as much.
 //! - Waiting for a trim is limited in time, so the reserve alone never stops a log for good.
 
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use paxos_env::time;
 use super::Log;
 use crate::fs::FileSystem;
 use crate::index::Group;
+use crate::snapshots::Snapshots;
 
 /// Segments are made smaller until a disk holds this many, but not below [`FITTED_BYTES_MIN`].
 const SEGMENTS_PER_DISK: u64 = 32;
@@ -43,7 +45,7 @@ pub(crate) fn fit_segment(configured: u64, total_bytes: Option<u64>) -> u64 {
 pub(crate) struct SnapshotUsage {
     /// The size of the two largest groups' snapshots, which may be replaced at the same time.
     pub(crate) largest: u64,
-    /// The size of the images that are about to replace another, or to be removed.
+    /// The space that is free again once the images in progress have replaced the old ones.
     pub(crate) transient: u64,
 }
 
@@ -53,8 +55,10 @@ pub(super) struct Space {
     total_bytes: u64,
     headroom: Option<Headroom>,
     snapshots: SnapshotUsage,
-    /// Whether the snapshot store was busy, so that `snapshots` is older than the rest.
+    /// Whether `snapshots` is out of date, because the store was busy.
     is_partial: bool,
+    /// The store's activity at the last measurement.
+    activity: u64,
     /// The oldest and the newest segment.
     segments: (u64, u64),
     measured_at: Option<Instant>,
@@ -101,18 +105,20 @@ impl<F: FileSystem> Log<F> {
         self.space.as_ref()?.headroom
     }
 
-    /// Measures the disk if that is due. `usage` returns `None` while the snapshot store is busy.
-    pub(crate) fn measure_space(&mut self, usage: impl FnOnce() -> Option<SnapshotUsage>) {
+    /// Measures the disk if that is due.
+    pub(crate) fn measure_space(&mut self, snapshots: &Snapshots<F>) {
         let is_full = self.room() == DiskSpace::Full;
         let Some(space) = &mut self.space else { return };
         let is_tight = is_full || space.headroom.is_some_and(|headroom| headroom.is_low);
         let is_due = space.segments != (self.segments.oldest(), self.current.sequence)
             || (is_tight && space.measured_at.is_none_or(|at| time::since(at) >= MEASURE_INTERVAL));
-        if !is_due && !space.is_partial {
+        let activity = snapshots.activity();
+        if !is_due && !space.is_partial && activity - space.activity < self.spares.size() {
             return;
         }
 
-        let usage = usage();
+        let usage = snapshots.usage();
+        space.activity = activity;
         space.is_partial = usage.is_none();
         space.snapshots = usage.unwrap_or(space.snapshots);
         if (is_due || usage.is_some())

@@ -46,7 +46,11 @@ fn untrimmed_log_stops_while_a_grown_snapshot_still_fits() {
 #[test]
 fn disk_is_low_but_writable_until_the_state_shrinks() {
     let fs = disk(2 << 20);
-    make(&mut store_of(&mut open(&fs).unwrap()), 1, &image(1, 850_000)).unwrap();
+    let mut log = open(&fs).unwrap();
+    make(&mut store_of(&mut log), 1, &image(1, 850_000)).unwrap();
+    log.storage.persist(Vec::new()).unwrap();
+    assert!(log.storage.headroom().unwrap().is_low);
+    drop(log);
 
     let mut log = open(&fs).unwrap();
     assert!(log.storage.headroom().unwrap().is_low);
@@ -57,6 +61,18 @@ fn disk_is_low_but_writable_until_the_state_shrinks() {
         log.storage.persist(Vec::new()).unwrap();
         (!log.storage.headroom().unwrap().is_low).then_some(())
     });
+}
+
+#[test]
+fn first_image_makes_the_disk_low_before_it_fills_it() {
+    let fs = disk(2 << 20);
+    let mut log = open(&fs).unwrap();
+    let mut writer = store_of(&mut log).create(GROUP).unwrap();
+    while !log.storage.headroom().unwrap().is_low {
+        writer.write(&image(1, 50_000)).unwrap();
+        log.storage.persist(Vec::new()).unwrap();
+    }
+    assert!(writer.held() > 1 << 20);
 }
 
 #[test]

@@ -88,8 +88,10 @@ impl Store {
         let nonce = clock.seed() as u32;
         let snapshots = SnapshotPool::start(clock, options.snapshot_write_bytes_per_second)?;
         let making = Permits::new(SNAPSHOTS_MAX);
+        let receiving = Permits::new(SNAPSHOTS_MAX);
+        let permits = [making.clone(), receiving.clone()];
         let (journal, identity) =
-            SharedJournal::start(storage, nonce, meters, log_bytes_max, making.clone()).await?;
+            SharedJournal::start(storage, nonce, meters, log_bytes_max, permits).await?;
         Ok(Self(Arc::new(Inner {
             identity,
             journal,
@@ -99,7 +101,7 @@ impl Store {
             making,
             syncing: Permits::new(SYNCS_MAX),
             downloads: DownloadShare::default(),
-            receiving: Permits::new(SNAPSHOTS_MAX),
+            receiving,
         })))
     }
 

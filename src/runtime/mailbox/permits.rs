@@ -1,4 +1,8 @@
-//! Limits the number of a host's groups that make, or receive, a snapshot at once.
+//! Limits the number of a host's groups that make, or receive, a snapshot at once, and the disk space
+//! that this takes.
+//!
+//! The disk must hold each group's new image in any case. The extra space is that of the old images,
+//! so their sizes are counted, which are known.
 //!
 //! # Invariants
 //!
@@ -6,7 +10,7 @@
 //!   so that the line can advance by more than one group per round of the drivers.
 //! - A group is woken when it becomes first in line and when a permit is returned for it. The
 //!   others need no timer, so they may be quiescent.
-//! - If the line has not moved for [`STALL`], the oldest holder stops counting toward the limit.
+//! - If the line has stalled, the oldest holder stops counting toward the limits.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -18,7 +22,10 @@ use tokio::sync::mpsc;
 
 use crate::runtime::mailbox::WorkerEvent;
 
+/// The line has stalled if it has not moved for this long, and for the time that the holders' images
+/// take at the rate. Large images would otherwise pass each other until the disk is full.
 const STALL: Duration = Duration::from_secs(30);
+const STALL_BYTES_PER_SECOND: u64 = 8 << 20;
 
 type Wake = mpsc::UnboundedSender<WorkerEvent>;
 
@@ -29,9 +36,12 @@ pub(crate) struct Permits(Arc<Mutex<Line>>);
 #[derive(Debug)]
 struct Line {
     limit: usize,
-    /// Oldest first.
-    holders: VecDeque<GroupId>,
+    /// The limit on the holders' old images, apart from the largest.
+    bytes_max: u64,
+    /// Oldest first, each with the size of the image that it replaces.
+    holders: VecDeque<(GroupId, u64)>,
     waiting: VecDeque<(GroupId, Wake)>,
+    /// When the first in line last took a permit.
     granted_at: Time,
 }
 
@@ -42,6 +52,20 @@ impl Line {
 
     fn free(&self) -> usize {
         self.limit.saturating_sub(self.holders.len())
+    }
+
+    fn held_bytes(&self) -> u64 {
+        self.holders.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    fn has_space_for(&self, bytes: u64) -> bool {
+        let largest = self.holders.iter().map(|(_, held)| *held).fold(bytes, u64::max);
+        self.held_bytes() + bytes - largest <= self.bytes_max
+    }
+
+    fn stalls_at(&self) -> Time {
+        let writing = Duration::from_secs(self.held_bytes() / STALL_BYTES_PER_SECOND);
+        self.granted_at.after(STALL + writing)
     }
 
     /// Wakes the first group, and the last for which a permit is free.
@@ -56,15 +80,19 @@ impl Line {
 
 impl Permits {
     pub(crate) fn new(limit: usize) -> Self {
-        let holders = VecDeque::new();
-        let waiting = VecDeque::new();
-        Self(Arc::new(Mutex::new(Line { limit, holders, waiting, granted_at: Time::ZERO })))
+        Self(Arc::new(Mutex::new(Line {
+            limit,
+            bytes_max: u64::MAX,
+            holders: VecDeque::new(),
+            waiting: VecDeque::new(),
+            granted_at: Time::ZERO,
+        })))
     }
 
-    /// Changes the limit. Holders above it keep their permits.
-    pub(crate) fn set_limit(&self, limit: usize) {
+    /// Changes the limit on the space. Holders above it keep their permits.
+    pub(crate) fn set_bytes_max(&self, bytes_max: u64) {
         let mut line = self.line();
-        if limit > core::mem::replace(&mut line.limit, limit) {
+        if bytes_max > core::mem::replace(&mut line.bytes_max, bytes_max) {
             line.wake_next();
         }
     }
@@ -99,9 +127,9 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Returns whether the group holds a permit now. If not, it is in line, and must ask again in
-    /// every step to stay there.
-    pub(crate) fn acquire(&mut self, now: Time) -> bool {
+    /// Returns whether the group holds a permit now, to replace an image of `bytes`. If not, it is in
+    /// line, and must ask again in every step to stay there.
+    pub(crate) fn acquire(&mut self, bytes: u64, now: Time) -> bool {
         if self.is_held() {
             return true;
         }
@@ -111,21 +139,23 @@ impl Permit {
             line.waiting.push_back((self.group, self.wake.clone()));
         }
 
-        let is_full = line.free() == 0;
-        let entitled = line.free().max(usize::from(now >= line.granted_at.after(STALL)));
+        let free = if line.has_space_for(bytes) { line.free() } else { 0 };
+        let entitled = free.max(usize::from(now >= line.stalls_at()));
         let mut front = line.waiting.iter().take(entitled);
         let Some(position) = front.position(|(group, _)| *group == self.group) else {
             self.state = State::Waiting { has_asked: true };
             return false;
         };
 
-        if is_full {
+        if free == 0 {
             line.holders.pop_front();
+        }
+        if position == 0 {
+            line.granted_at = now;
         }
 
         line.waiting.remove(position);
-        line.holders.push_back(self.group);
-        line.granted_at = now;
+        line.holders.push_back((self.group, bytes));
         line.wake_next();
         self.state = State::Held;
         true
@@ -152,7 +182,7 @@ impl Permit {
 
         let mut line = self.permits.line();
         if state == State::Held {
-            line.holders.retain(|holder| *holder != self.group);
+            line.holders.retain(|(holder, _)| *holder != self.group);
             line.wake_next();
         } else if line.is_first(self.group) {
             line.waiting.pop_front();
@@ -174,7 +204,7 @@ impl Permit {
     #[inline]
     pub(crate) fn wake_at(&self) -> Option<Time> {
         let line = self.is_waiting().then(|| self.permits.line())?;
-        line.is_first(self.group).then(|| line.granted_at.after(STALL))
+        line.is_first(self.group).then(|| line.stalls_at())
     }
 }
 
@@ -194,16 +224,34 @@ mod tests {
         let mut groups = [1, 2, 3, 4, 5].map(|group| {
             let (wake, woken) = mpsc::unbounded_channel();
             let mut permit = permits.handle(GroupId::new(group), wake);
-            assert_eq!(permit.acquire(Time::ZERO), group <= 2);
+            assert_eq!(permit.acquire(0, Time::ZERO), group <= 2);
             (permit, woken)
         });
 
         groups[0].0.release();
         groups[1].0.release();
-        assert!(!groups[4].0.acquire(Time::ZERO));
+        assert!(!groups[4].0.acquire(0, Time::ZERO));
         for index in [3, 2] {
-            assert!(groups[index].1.try_recv().is_ok() && groups[index].0.acquire(Time::ZERO));
+            assert!(groups[index].1.try_recv().is_ok() && groups[index].0.acquire(0, Time::ZERO));
         }
+    }
+
+    #[test]
+    fn large_image_waits_for_space_and_small_ones_go_ahead() {
+        const LARGE: u64 = 100 * STALL_BYTES_PER_SECOND;
+        let permits = Permits::new(32);
+        permits.set_bytes_max(10);
+        let (wake, _woken) = mpsc::unbounded_channel();
+        let [mut first, mut second, mut small, mut beyond] =
+            [1, 2, 3, 4].map(|group| permits.handle(GroupId::new(group), wake.clone()));
+
+        let late = Time::ZERO.after(STALL);
+        assert!(first.acquire(LARGE, Time::ZERO) && !second.acquire(LARGE, late));
+        assert!(small.acquire(10, late) && !beyond.acquire(1, late));
+        assert_eq!(second.wake_at(), Some(late.after(Duration::from_secs(100))));
+
+        first.release();
+        assert!(second.acquire(LARGE, late));
     }
 
     #[test]
@@ -214,10 +262,10 @@ mod tests {
                 let (wake, woken) = mpsc::unbounded_channel();
                 (permits.handle(GroupId::new(group), wake), woken)
             });
-        assert!(stalled.0.acquire(Time::ZERO));
+        assert!(stalled.0.acquire(0, Time::ZERO));
 
         for (permit, _) in [&mut stopped, &mut lapsed, &mut next, &mut last] {
-            assert!(!permit.acquire(Time::ZERO));
+            assert!(!permit.acquire(0, Time::ZERO));
             permit.settle(false);
         }
 
@@ -228,11 +276,11 @@ mod tests {
 
         let late = Time::ZERO.after(STALL);
         assert_eq!((next.0.wake_at(), last.0.wake_at()), (Some(late), None));
-        assert!(!last.0.acquire(late) && next.0.acquire(late));
+        assert!(!last.0.acquire(0, late) && next.0.acquire(0, late));
 
         stalled.0.release();
-        assert!(!last.0.acquire(late), "a holder that was passed frees no permit");
+        assert!(!last.0.acquire(0, late), "a holder that was passed frees no permit");
         next.0.settle(false);
-        assert!(last.0.acquire(late));
+        assert!(last.0.acquire(0, late));
     }
 }

@@ -61,12 +61,10 @@ impl LogBudget {
         self.headroom.map_or(u64::MAX, |headroom| headroom.log_bytes_max).min(self.configured)
     }
 
-    /// Returns how many snapshots can be made at once. Beyond the first, they get as much space as
-    /// the log.
-    pub(crate) fn snapshots_max(&self) -> usize {
-        let more =
-            self.headroom.and_then(|room| room.log_bytes_max.checked_div(room.snapshot_bytes));
-        more.and_then(|more| usize::try_from(more).ok()).unwrap_or(usize::MAX).saturating_add(1)
+    /// Returns the space for making snapshots, and that for receiving them, beside the largest of each.
+    /// Together they get as much as the log.
+    pub(crate) fn snapshot_bytes_max(&self) -> u64 {
+        self.headroom.map_or(u64::MAX, |room| room.log_bytes_max / 2)
     }
 
     /// Returns by how much the log exceeds its budget, rounded down to 0 or to half the budget times

@@ -25,13 +25,11 @@ impl Snapshots {
             return applied >= superseded && self.maker.retry.is_due(now);
         }
 
-        let newest = self.newest().filter(|_| self.on_disk.is_none());
-        let image_bytes = newest.map_or(0, |meta| meta.bytes);
         let work = env.shared.meters.apply_time.total();
         // Such a state machine stores each batch itself, and replays nothing.
         let is_durable = self.on_disk.is_none() && self.included > Slot::ZERO;
 
-        self.interim.is_due(work, image_bytes, &env.options)
+        self.interim.is_due(work, self.replaced_bytes(), &env.options)
             && !is_durable
             && self.last().is_none_or(|last| last.slot < applied)
             && self.routine_maker().retry.is_due(now)

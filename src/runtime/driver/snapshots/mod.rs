@@ -319,10 +319,16 @@ impl Snapshots {
         }
     }
 
+    /// Returns the size of the image that the next one replaces. A state on disk keeps none.
+    fn replaced_bytes(&self) -> u64 {
+        self.newest().filter(|_| self.on_disk.is_none()).map_or(0, |meta| meta.bytes)
+    }
+
     /// Returns whether the host lets this group make a snapshot now. If not, the group is woken
     /// when it should ask again.
     fn may_make(&mut self, now: Time) -> bool {
-        self.make_permit.as_mut().is_none_or(|permit| permit.acquire(now))
+        let bytes = self.replaced_bytes();
+        self.make_permit.as_mut().is_none_or(|permit| permit.acquire(bytes, now))
     }
 
     /// Asks `from` for a snapshot, as soon as the host lets this group receive one.
@@ -332,7 +338,8 @@ impl Snapshots {
             return;
         }
 
-        if self.receive_permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
+        let bytes = self.replaced_bytes();
+        if self.receive_permit.as_mut().is_none_or(|permit| permit.acquire(bytes, now)) {
             self.deferred = None;
             self.receiver.wanted(from, above, now);
         } else {

@@ -17,7 +17,11 @@ const SMALL_DISK_BYTES: u64 = 2 << 20;
 
 /// Counts its commands.
 #[derive(Default)]
-struct Counter(u64);
+struct Counter {
+    count: u64,
+    /// The pieces that its image has beside the count.
+    padding: Vec<Bytes>,
+}
 
 #[async_trait]
 impl StateMachine for Counter {
@@ -27,20 +31,21 @@ impl StateMachine for Counter {
     type Answer = ();
 
     async fn apply(&mut self, batch: machine::Batch<String>) -> Vec<u64> {
-        let first = self.0 + 1;
-        self.0 += batch.commands.len() as u64;
-        (first..=self.0).collect()
+        let first = self.count + 1;
+        self.count += batch.commands.len() as u64;
+        (first..=self.count).collect()
     }
 
     async fn query(&self, (): ()) {}
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        Ok(stream::iter([Ok(Bytes::copy_from_slice(&self.0.to_le_bytes()))]).boxed())
+        let count = Bytes::copy_from_slice(&self.count.to_le_bytes());
+        Ok(stream::iter([count]).chain(stream::iter(self.padding.clone())).map(Ok).boxed())
     }
 
     async fn restore(&mut self, _: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
         let pieces: Vec<Bytes> = from.try_collect().await.map_err(SnapshotError::Io)?;
-        self.0 = u64::from_le_bytes(pieces.concat().try_into().unwrap());
+        self.count = u64::from_le_bytes(pieces.concat()[..8].try_into().unwrap());
         Ok(())
     }
 }
@@ -98,6 +103,61 @@ async fn quiescent_and_busy_groups_trim_until_the_log_fits_its_budget() {
     for (node, count) in hosts[0].1.iter().zip([2, 61]) {
         assert_eq!(node.client().execute(String::new()).await.unwrap(), count);
     }
+}
+
+/// The disks have what the manual asks for: the state, two more images and ten segments.
+#[cfg(feature = "service")]
+#[test]
+#[ignore = "slow"]
+fn groups_that_replace_their_images_at_once_fit_the_disk() {
+    use futures::future::try_join_all;
+    use testkit::eventually;
+
+    const GROUPS: u64 = 8;
+    const PIECES: usize = 8;
+    let piece = Bytes::from(vec![7; SEGMENT_BYTES_MIN as usize]);
+    let disk_bytes = ((GROUPS + 2) * PIECES as u64 + 10) * SEGMENT_BYTES_MIN;
+    let disks = [(); 3].map(|()| SimFs::new());
+    let network = MemoryNetwork::new();
+
+    let start = async |replica: u16| {
+        let fs = disks[usize::from(replica) - 1].clone();
+        fs.set_total_bytes(disk_bytes);
+        let format = Format { replica: ReplicaId::new(replica), ..format(1) };
+        let options = WalOptions { segment_bytes: SEGMENT_BYTES_MIN, ..WalOptions::default() };
+        let wal = Wal::open_or_format_on(fs, "/data", &format, options).unwrap();
+        let builder = Host::builder().storage(wal).transport(network.transport(format.replica));
+        let host = builder.open().await.unwrap();
+        let mut nodes = Vec::new();
+        for group in (1..=GROUPS).map(id) {
+            host.create(group, format.membership.clone()).await.unwrap();
+            let counter = Counter { count: 0, padding: vec![piece.clone(); PIECES] };
+            nodes.push(host.group(group).start(counter).await.unwrap());
+        }
+        (host, nodes)
+    };
+    let replace_images = async |nodes: &[Node<Counter>]| {
+        for node in nodes {
+            eventually("a write", async || node.client().execute(String::new()).await.ok()).await;
+        }
+        try_join_all(nodes.iter().map(Node::snapshot)).await.unwrap();
+        try_join_all(nodes.iter().map(|node| node.trim(None))).await.unwrap();
+    };
+
+    crate::service::tests::simulate(async {
+        let hosts = join_all([1, 2, 3].map(&start)).await;
+        replace_images(&hosts[2].1).await;
+        hosts[2].0.shutdown().await;
+        for (_, nodes) in [&hosts[0], &hosts[1], &hosts[0]] {
+            replace_images(nodes).await;
+        }
+
+        let (_host, nodes) = start(3).await;
+        // The counters are the host's.
+        until("the downloads", || nodes[0].metrics().snapshots_restored == GROUPS).await;
+        let pieces = nodes[0].metrics().snapshot_bytes_received / SEGMENT_BYTES_MIN;
+        assert_eq!(pieces, GROUPS * PIECES as u64, "no download began again");
+    });
 }
 
 /// Writes three times the size of the disk.

@@ -35,7 +35,7 @@ impl Snapshots {
             return;
         }
 
-        if on_disk.permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
+        if on_disk.permit.as_mut().is_none_or(|permit| permit.acquire(0, now)) {
             if is_requested {
                 maker.requests = core::mem::take(&mut maker.next);
             }

@@ -45,6 +45,7 @@ mod usage;
 use core::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
+use self::caller::Outcome;
 pub use self::caller::{Answer, Caller};
 use self::counts::Watched;
 use self::generator::Generator;
@@ -79,6 +80,7 @@ impl Bench {
 
     /// Spreads a load's clients evenly over `nodes`, which should be ready, and watches them all.
     /// `command` makes the command with a given number. Numbers count from 0, through all runs.
+    /// A command for which tables return an error changes nothing, and counts as failed.
     pub fn commands<A: AppType>(
         nodes: &[AppNode<A>],
         command: impl Fn(u64) -> A::Request + Send + Sync + 'static,
@@ -88,7 +90,12 @@ impl Bench {
             let command = Arc::clone(&command);
             Caller::new(node.clone(), move |node, number| {
                 let command = command(number);
-                async move { node.execute(command).await.map(|_| Answer::Writes(1)) }
+                async move {
+                    if A::is_undone(&node.execute(command).await?) {
+                        return Outcome::Err("the tables' `apply` returned an error".into());
+                    }
+                    Ok(Answer::Writes(1))
+                }
             })
         });
 

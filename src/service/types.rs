@@ -28,6 +28,12 @@ pub trait GroupType: sealed::Sealed + 'static {
     /// Fails with the reason why the machine has refused the command.
     #[doc(hidden)]
     fn response(reply: <Self::Machine as StateMachine>::Reply) -> Result<Self::Response, String>;
+
+    /// Returns whether the response shows that the command was undone.
+    #[doc(hidden)]
+    fn is_undone(_response: &Self::Response) -> bool {
+        false
+    }
 }
 
 /// A [`GroupType`] that is read with closures and [queries](app::Query): any [`App`], or the `Tables`

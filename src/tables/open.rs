@@ -24,6 +24,10 @@ impl<A: TableApp> GroupType for Tables<A> {
     fn response(reply: Reply<Self::Response>) -> Result<Self::Response, String> {
         reply.into_result()
     }
+
+    fn is_undone(response: &Self::Response) -> bool {
+        response.is_err()
+    }
 }
 
 impl<A: TableApp> AppType for Tables<A> {

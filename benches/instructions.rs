@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Valgrind counts while three replicas commit and apply 16-byte commands on one thread, as in
-//! `cargo bench -p paxos-benches --bench core`. Exits with 1 if a limit is exceeded, or valgrind is missing.
+//! `peers core`. Exits with 1 if a limit is exceeded, or valgrind is missing.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]

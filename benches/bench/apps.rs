@@ -14,6 +14,7 @@ use paxos::types::cluster::GroupId;
 use paxos::types::metrics::Metrics;
 use paxos::{AppNode, Group, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
+use tokio::sync::Mutex;
 
 use crate::client::Mix;
 use crate::records::{Command, Get, IndexedRecords, Record, Records, StoredRecords};
@@ -105,21 +106,32 @@ pub(crate) trait Apps {
     fn caller(&self, index: usize, mix: &Mix) -> Caller;
     /// Returns a caller with a new connection of [`paxos::connect`].
     async fn connect(&self, mix: &Mix) -> Result<Caller, String>;
+    /// Returns `count` callers that each wait for the next command of a feed of their own.
+    /// They share `links` remote connections, or else use all nodes.
+    async fn consumers(
+        &self,
+        count: usize,
+        links: Option<usize>,
+    ) -> Result<Vec<Caller>, Box<dyn Error>>;
     fn watch(&self, bench: Bench) -> Bench;
     fn metrics(&self, index: usize) -> Option<Metrics>;
     /// Shuts the nodes down. Fails if one had already stopped.
     async fn stop(&self) -> Result<(), String>;
 }
 
-/// Starts the nodes with the environment's settings, and fills their state.
-pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Box<dyn Error>> {
+/// Prepares a cluster with the environment's settings.
+pub(crate) fn cluster(plan: &Plan, app: AppPlan) -> Result<TestCluster, Box<dyn Error>> {
     let mut settings = Settings::default().with_env()?;
     settings.dir.clone_from(&plan.disk);
     settings.transport = plan.carrier.into_iter().collect();
     settings.node.snapshot_interval = app.snapshot_interval.or(settings.node.snapshot_interval);
     settings.queue_delay_max = app.queue_delay_max.or(settings.queue_delay_max);
+    Ok(TestCluster::with_settings(plan.replicas.into(), settings)?)
+}
 
-    let cluster = TestCluster::with_settings(plan.replicas.into(), settings)?;
+/// Starts the nodes, and fills their state.
+pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Box<dyn Error>> {
+    let cluster = cluster(plan, app)?;
     if app.state == StateType::Indexed {
         let nodes = cluster.start_tables::<IndexedRecords>().await?;
         return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
@@ -234,15 +246,19 @@ where
                     } else {
                         group.read_with(mix.consistency, move |state| get.answer(state)).await
                     };
-                    return record.map(|_| Answer::Reads(1));
+                    record?.ok_or("the key has no record")?;
+                    return Ok::<_, Box<dyn Error + Send + Sync>>(Answer::Reads(1));
                 }
 
-                if mix.together == 1 {
-                    group.execute(plan.command(mix, number, 0)).await?;
+                let is_undone = if mix.together == 1 {
+                    A::is_undone(&group.execute(plan.command(mix, number, 0)).await?)
                 } else {
                     let commands =
                         (0..mix.together).map(|at| plan.command(mix, number, at)).collect();
-                    group.execute_all(commands).await?;
+                    group.execute_all(commands).await?.iter().any(A::is_undone)
+                };
+                if is_undone {
+                    return Err("the tables refused a command".into());
                 }
                 Ok(Answer::Writes(mix.together as u32))
             });
@@ -280,6 +296,32 @@ where
     async fn connect(&self, mix: &Mix) -> Result<Caller, String> {
         let client = paxos::connect::<A>(self.client_settings.clone()).await;
         Ok(self.caller_of(client.map_err(|error| error.to_string())?.group(), mix, true))
+    }
+
+    async fn consumers(
+        &self,
+        count: usize,
+        links: Option<usize>,
+    ) -> Result<Vec<Caller>, Box<dyn Error>> {
+        let mut clients = Vec::new();
+        for _ in 0..links.unwrap_or(0) {
+            clients.push(paxos::connect::<A>(self.client_settings.clone()).await?);
+        }
+        for node in &self.handles {
+            node.serve_feed(Some);
+        }
+
+        let mut callers = Vec::new();
+        for index in 0..count {
+            let feed = match links {
+                Some(links) => clients[index % links].feed::<Command>().await?,
+                None => self.handles[index % self.handles.len()].commands().await?,
+            };
+            callers.push(Caller::new(Mutex::new(feed), |feed, _| async move {
+                feed.lock().await.next().await.map(|_| Answer::Reads(1))
+            }));
+        }
+        Ok(callers)
     }
 
     fn watch(&self, bench: Bench) -> Bench {

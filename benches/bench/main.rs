@@ -14,6 +14,7 @@ mod allocations;
 mod apps;
 mod client;
 mod contrast;
+mod etcd;
 mod fault;
 mod floor;
 mod groups;
@@ -21,6 +22,7 @@ mod options;
 mod page;
 mod plot;
 mod records;
+mod release;
 mod report;
 mod runtime;
 mod sampler;
@@ -47,6 +49,7 @@ use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
 use crate::options::{Options, Role, Scenario, parse};
+use crate::release::Step;
 use crate::report::{Report, Row};
 use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
@@ -92,6 +95,14 @@ async fn run(mut options: Options) -> Result<Report, String> {
             options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
             options.plan.carrier = carrier;
 
+            if let (Some(app), Scenario::NextRelease) = (options.app, options.scenario) {
+                let cluster =
+                    apps::cluster(&options.plan, app).map_err(|error| error.to_string())?;
+                let steps = release::measure(cluster, app.entries, options.loads[0].duration);
+                report.steps = Box::pin(steps).await.map_err(|error| error.to_string())?;
+                continue;
+            }
+
             let groups = options.groups.get(index).copied();
             Box::pin(run_cluster(&options, groups, &mut report)).await?;
         }
@@ -107,7 +118,7 @@ async fn run_cluster(
 ) -> Result<(), String> {
     let Options { plan, trial, kv, transports, .. } = options;
     let disk = plan.disk.as_deref();
-    let is_in_process = kv.is_empty() && options.role == Role::Both;
+    let is_in_process = kv.is_empty() && options.etcd.is_none() && options.role == Role::Both;
     if is_in_process && groups.is_none() && transports.len() == 1 && !is_local(options) {
         report.floor = Some(floor(options, disk).await?);
     }
@@ -116,7 +127,11 @@ async fn run_cluster(
     let load = options.loads[0];
     let row = |measurement| Row::new(measurement, options.payloads[0]);
     let rows = match options.scenario {
-        Scenario::Nothing => rows(options, &target).await?,
+        Scenario::Nothing | Scenario::NextRelease => rows(options, &target).await?,
+        Scenario::Consumers(count) => {
+            let measurements = trial.measure_consumers(&target, load, count).await;
+            measurements.map_err(|error| error.to_string())?.map(row).into()
+        }
         Scenario::Fault(fault) => {
             let (measurement, dip) = measure_with_fault(options, &mut target, fault).await?;
             report.dip = dip;
@@ -176,6 +191,11 @@ async fn start(
     options: &Options,
     groups: Option<usize>,
 ) -> Result<Target, Box<dyn std::error::Error>> {
+    if let Some(etcd) = &options.etcd {
+        etcd.fill(&options.trial.mix.payload).await?;
+        return Ok(Target::Etcd(etcd.clone()));
+    }
+
     let plan = &options.plan;
     Ok(match (options.app, groups) {
         (Some(app), _) if options.role == Role::Client => {
@@ -262,6 +282,8 @@ fn setting(options: &Options) -> String {
     let mix = &trial.mix;
     let mut words = if options.role == Role::Client {
         vec!["nodes in other processes".to_owned()]
+    } else if let Some(etcd) = &options.etcd {
+        vec![format!("{} keys at {}", etcd.entries, etcd.addresses.join(", "))]
     } else if kv.is_empty() {
         let transports: Vec<_> = options.transports.iter().copied().map(transport_name).collect();
         let transport = transports.join(" / ");
@@ -314,8 +336,18 @@ fn setting(options: &Options) -> String {
 
 /// Prints the report and writes the requested files. Then fails if every request did.
 fn publish(options: &Options, report: &Report) -> Result<(), String> {
+    let write = |path: &Path, text: Result<String, String>| {
+        fs::write(path, text?).map_err(|error| format!("cannot write {}: {error}", path.display()))
+    };
+    let write_json = || {
+        let text = serde_json::to_string_pretty(report).map_err(|error| error.to_string());
+        options.json.as_ref().map_or(Ok(()), |path| write(path, text))
+    };
+    for Step { name, rows, seconds, .. } in &report.steps {
+        println!("{name}: {rows} rows in {seconds:.3} s, {:.0} a second", *rows as f64 / seconds);
+    }
     if report.rows.is_empty() {
-        return Ok(());
+        return write_json();
     }
 
     if std::io::stdout().is_terminal() {
@@ -327,12 +359,7 @@ fn publish(options: &Options, report: &Report) -> Result<(), String> {
         println!("{}", table::table(report));
     }
 
-    let write = |path: &Path, text: Result<String, String>| {
-        fs::write(path, text?).map_err(|error| format!("cannot write {}: {error}", path.display()))
-    };
-    if let Some(path) = &options.json {
-        write(path, serde_json::to_string_pretty(report).map_err(|error| error.to_string()))?;
-    }
+    write_json()?;
     if let Some(path) = &options.html {
         write(path, page::html(report).map_err(|error| error.to_string()))?;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bench_keys::Keys;
 use clap::error::ErrorKind;
-use clap::{ArgAction, CommandFactory, Parser, ValueEnum};
+use clap::{ArgAction, ArgGroup, CommandFactory, Parser, ValueEnum};
 use paxos::Consistency;
 use paxos::bench::Load;
 use paxos::quic::Carrier;
@@ -17,6 +17,7 @@ use paxos_benches::cluster::Plan;
 
 use crate::apps::{AppPlan, CommandType, StateType};
 use crate::client::{Mix, payload};
+use crate::etcd::Etcd;
 use crate::fault::Fault;
 use crate::target::{LINKS_MAX, Placement};
 use crate::trial::Trial;
@@ -30,6 +31,8 @@ Examples:
   bench --app record --command-micros 20000 --clients 64 --overload 3 --seconds 20
   bench --app record --payload 256 --state tables --remote --reads 90
   bench --app record --state indexed --entries 1000000 --keys zipf --seconds 60 --html bench.html
+  bench --app record --entries 1000000 --next-release
+  bench --app record --payload 256 --clients 64 --consumers 100
   bench --app record --serve
   bench --app record --connect --payload 256 --clients 1,64,1024
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
@@ -38,14 +41,15 @@ Examples:
   bench --groups 1,4,16,64,256 --storage wal --transport quic --html groups.html
   bench --reads 100 --clients 256 --lease 300
   bench --fault kill-leader --transport quic --html fault.html
-  bench --kv 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --payload 256 --clients 256";
+  bench --kv 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --payload 256 --clients 256
+  bench --etcd 127.0.0.1:2379 --entries 100000 --keys uniform --payload 256 --clients 256";
 
 /// Default client counts for closed and open loops.
 const CLIENTS_CLOSED: usize = 1024;
 const CLIENTS_OPEN: usize = 64;
 
-/// Options that apply only to in-process nodes, and so conflict with `--kv`.
-const IN_PROCESS: [&str; 19] = [
+/// Options that apply only to in-process nodes, and so conflict with `--kv` and `--etcd`.
+const IN_PROCESS: [&str; 18] = [
     "app",
     "light_writer",
     "replicas",
@@ -57,7 +61,6 @@ const IN_PROCESS: [&str; 19] = [
     "remote",
     "consistency",
     "single",
-    "together",
     "spread",
     "at",
     "fault",
@@ -106,6 +109,7 @@ const CLIENT_ONLY: [&str; 14] = [
 /// Measures a cluster's throughput and latency, and compares them with the machine's limits.
 #[derive(Parser)]
 #[command(name = "bench", no_binary_name = true, args_override_self = true, after_help = EXAMPLES)]
+#[command(group = ArgGroup::new("keyed").args(["app", "etcd"]))]
 #[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
 struct Cli {
     /// Number of in-process nodes
@@ -143,8 +147,14 @@ struct Cli {
     remote: bool,
     /// Measure running `kv` servers instead of in-process nodes
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', action = ArgAction::Set)]
-    #[arg(conflicts_with_all = IN_PROCESS)]
+    #[arg(conflicts_with_all = IN_PROCESS, conflicts_with = "together")]
     kv: Vec<String>,
+    /// Measure running servers of etcd's protocol, on keys that start with `bench:`.
+    /// With --together, a write is a transaction, and a read is a range
+    #[arg(verbatim_doc_comment)]
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(conflicts_with_all = IN_PROCESS, conflicts_with_all = ["kv", "groups"])]
+    etcd: Vec<String>,
 
     /// Run an `App` through `paxos::open`, with commands of this type and the `PAXOS_*` settings
     #[arg(long, value_name = "TYPE", conflicts_with_all = LOW_LEVEL, help_heading = "App")]
@@ -169,13 +179,19 @@ struct Cli {
         help_heading = "App"
     )]
     state: StateType,
-    /// Records in the app's state
-    #[arg(long, value_name = "N", default_value = "1000", requires = "app", help_heading = "App")]
+    /// Records in the app's state, or keys of --etcd
+    #[arg(
+        long,
+        value_name = "N",
+        default_value = "1000",
+        requires = "keyed",
+        help_heading = "App"
+    )]
     #[arg(value_parser = within(1..=100_000_000_u64))]
     entries: u64,
     /// The records that writes and reads choose
     #[arg(long, value_name = "NAME", default_value = "sequential")]
-    #[arg(requires = "app", help_heading = "App")]
+    #[arg(requires = "keyed", help_heading = "App")]
     keys: Keys,
     /// Let the app fork its state, so that commands continue during a snapshot
     #[arg(long, requires = "app", help_heading = "App")]
@@ -283,6 +299,18 @@ struct Cli {
     #[arg(long, group = "scenario", help_heading = "Scenarios")]
     #[arg(conflicts_with_all = ["json", "html"])]
     slow_follower: bool,
+    /// Let N consumers follow all writes, through the feed or a watch.
+    /// The second line counts their deliveries, and its times are those between two
+    #[arg(verbatim_doc_comment)]
+    #[arg(long, value_name = "N", group = "scenario", help_heading = "Scenarios")]
+    #[arg(value_parser = within(1..=65_536_usize), requires = "keyed", conflicts_with = "reads")]
+    consumers: Option<usize>,
+    /// Instead of a load, time the work of tables on all rows: inserts and scans,
+    /// and then a release's index on each node, its migration and its timers
+    #[arg(verbatim_doc_comment)]
+    #[arg(long, group = "scenario", requires = "app", help_heading = "Scenarios")]
+    #[arg(conflicts_with_all = ["html", "state", "keys", "payload", "clients", "rate", "remote"])]
+    next_release: bool,
 
     /// Write all results as JSON
     #[arg(long, value_name = "FILE", help_heading = "Output")]
@@ -322,6 +350,8 @@ pub(crate) enum Scenario {
     /// Writes per second at another node.
     LightWriter(u32),
     SlowFollower,
+    Consumers(usize),
+    NextRelease,
 }
 
 /// The part of the benchmark that this process runs.
@@ -345,6 +375,7 @@ pub(crate) struct Options {
     pub(crate) is_remote: bool,
     /// The addresses of running `kv` servers.
     pub(crate) kv: Vec<String>,
+    pub(crate) etcd: Option<Etcd>,
     /// The numbers of groups. Empty for plain nodes.
     pub(crate) groups: Vec<usize>,
     pub(crate) trial: Trial,
@@ -408,6 +439,7 @@ impl Cli {
             (false, true) => Role::Client,
             (false, false) => Role::Both,
         };
+        let etcd = Etcd { addresses: self.etcd.clone(), entries: self.entries, keys: self.keys };
         Ok(Options {
             role,
             plan,
@@ -418,6 +450,7 @@ impl Cli {
             dir: self.dir.unwrap_or_else(std::env::temp_dir),
             is_remote: self.remote,
             kv: self.kv,
+            etcd: Some(etcd).filter(|etcd| !etcd.addresses.is_empty()),
             groups: self.groups,
             loads,
             overloads: self.overload,
@@ -504,8 +537,14 @@ impl Cli {
             (Some(fault), ..) => Ok(Scenario::Fault(fault)),
             (_, Some(flood), _) => Ok(Scenario::Flood(flood, self.flood_at)),
             (.., true) => Ok(Scenario::SlowFollower),
+            _ if self.next_release => Ok(Scenario::NextRelease),
             (None, None, false) => {
-                Ok(self.light_writer.map_or(Scenario::Nothing, Scenario::LightWriter))
+                let consumers = self.consumers.map(Scenario::Consumers);
+                Ok(self
+                    .light_writer
+                    .map(Scenario::LightWriter)
+                    .or(consumers)
+                    .unwrap_or(Scenario::Nothing))
             }
         }
     }
@@ -642,6 +681,9 @@ mod tests {
             ("--consistency quorum", "add --reads"),
             ("--together 4 --single", "cannot be used with '--single'"),
             ("--reads 5 --consistency none", "expected linearizable"),
+            ("--consumers 3", "--app <TYPE>"),
+            ("--app record --next-release --remote", "cannot be used with '--remote"),
+            ("--etcd a:1 --kv a:2", "cannot be used with '--kv"),
             ("--kv a:1 --storage wal", "cannot be used with '--storage"),
         ] {
             let refused = parsed(line).map(|_| ()).expect_err(line);

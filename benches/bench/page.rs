@@ -229,8 +229,7 @@ mod tests {
     fn several_payloads_are_plotted_with_one_line_per_load() {
         let large = |clients| Row { payload: 4000, ..row(clients) };
         let rows = vec![row(1), row(8), large(1), large(8)];
-        let (setting, arguments) = (String::new(), String::new());
-        let plot = throughput(&Report { setting, arguments, floor: None, rows, dip: None });
+        let plot = throughput(&Report { rows, ..Report::default() });
         let lines: Vec<_> = plot.series.iter().map(|line| line.points.clone()).collect();
         assert_eq!(lines, [[(1000.0, 1.0), (4000.0, 4.0)], [(1000.0, 8.0), (4000.0, 32.0)]]);
         assert!(plot.svg_file().expect("the plot renders").contains("8 clients"));
@@ -240,8 +239,7 @@ mod tests {
     fn several_group_counts_are_plotted_with_one_line_per_load() {
         let of = |groups, clients| Row { groups: Some(groups), ..row(clients) };
         let rows = vec![of(1, 1), of(1, 8), of(4, 1), of(4, 8)];
-        let (setting, arguments) = (String::new(), String::new());
-        let report = Report { setting, arguments, floor: None, rows, dip: None };
+        let report = Report { rows, ..Report::default() };
         let lines: Vec<_> = throughput(&report).series.into_iter().map(|of| of.points).collect();
         assert_eq!(lines, [[(1.0, 1000.0), (4.0, 1000.0)], [(1.0, 8000.0), (4.0, 8000.0)]]);
         assert!(html(&report).expect("the page renders").contains("4 groups, 8 clients"));
@@ -276,7 +274,7 @@ mod tests {
             arguments: "--clients 1,8".to_owned(),
             floor: Some(Floor { round_trip_us: 10.0, sync_us: None }),
             rows: vec![row(1), row(8)],
-            dip: None,
+            ..Report::default()
         };
         let page = html(&report).expect("the page renders");
         assert_eq!(page.matches("<svg").count(), 3);

@@ -58,6 +58,8 @@ pub(crate) enum Command {
         record: Record,
         micros: u32,
     },
+    /// The command of a row's timer.
+    Remove(u64),
 }
 
 /// Stands for an application's work. It sleeps, so that nodes which share a machine do not compete.
@@ -74,7 +76,7 @@ impl Command {
                 put(key, record);
             }
             Self::Fill { keys, record } => keys.for_each(|key| put(key, record.clone())),
-            Self::Bytes(_) | Self::Vec(_) | Self::Enqueue(_) => {}
+            Self::Bytes(_) | Self::Vec(_) | Self::Enqueue(_) | Self::Remove(_) => {}
         }
     }
 }

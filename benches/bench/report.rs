@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::fault::Dip;
 use crate::floor::Floor;
+use crate::release::Step;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Report {
@@ -16,6 +17,8 @@ pub(crate) struct Report {
     pub(crate) floor: Option<Floor>,
     pub(crate) rows: Vec<Row>,
     pub(crate) dip: Option<Dip>,
+    /// The results of `--next-release`, which has no rows.
+    pub(crate) steps: Vec<Step>,
 }
 
 impl Report {

@@ -1,4 +1,6 @@
-//! The system under load: in-process nodes, apps or hosts, or running `kv` servers.
+//! The system under load: in-process nodes, apps or hosts, or running servers.
+
+use std::error::Error;
 
 use paxos::bench::{Bench, Caller};
 use paxos::low_level::remote::{RemoteClient, RemoteOptions, ServeOptions, Serving};
@@ -9,6 +11,7 @@ use paxos_benches::kv::Connection;
 
 use crate::apps::Apps;
 use crate::client::{self, Mix};
+use crate::etcd::Etcd;
 use crate::groups::Hosts;
 
 /// The default number of clients per connection.
@@ -52,6 +55,7 @@ pub(crate) enum Target {
     Hosts(Hosts),
     /// Addresses of `kv` servers.
     Kv(Vec<String>),
+    Etcd(Etcd),
 }
 
 impl Target {
@@ -69,14 +73,14 @@ impl Target {
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
         }
     }
 
@@ -88,7 +92,7 @@ impl Target {
             }
             Self::Apps { apps, .. } => apps.watch(bench),
             Self::Hosts(hosts) => hosts.watch(bench),
-            Self::Kv(_) => bench,
+            Self::Kv(_) | Self::Etcd(_) => bench,
         }
     }
 
@@ -100,7 +104,7 @@ impl Target {
         links: Option<usize>,
         mix: &Mix,
     ) -> Result<Vec<Caller>, String> {
-        let links = links.unwrap_or(count.div_ceil(CLIENTS_PER_LINK)).clamp(1, LINKS_MAX);
+        let links = links_of(count, links);
         let mut callers = Vec::new();
         match self {
             Self::Nodes(cluster) => {
@@ -121,6 +125,7 @@ impl Target {
                 }
             }
             Self::Hosts(hosts) => return hosts.callers(count, mix),
+            Self::Etcd(etcd) => return etcd.callers(links, mix).await,
             Self::ClientPorts(_, ports) => {
                 for _ in 0..links {
                     callers.push(client::remote(ports.connect().await?, mix));
@@ -138,6 +143,24 @@ impl Target {
         Ok(callers)
     }
 
+    /// Creates `count` callers that each follow all writes.
+    pub(crate) async fn consumers(
+        &self,
+        count: usize,
+        links: Option<usize>,
+    ) -> Result<Vec<Caller>, Box<dyn Error>> {
+        let links = links_of(count, links);
+        match self {
+            Self::Apps { apps, is_remote } => {
+                apps.consumers(count, is_remote.then_some(links)).await
+            }
+            Self::Etcd(etcd) => etcd.watchers(count, links).await,
+            Self::Nodes(_) | Self::ClientPorts(..) | Self::Hosts(_) | Self::Kv(_) => {
+                Err("--consumers needs --app or --etcd".into())
+            }
+        }
+    }
+
     /// Returns the metrics of the leader of a single group.
     pub(crate) async fn metrics(&self) -> Result<Option<paxos::types::metrics::Metrics>, String> {
         Ok(match self {
@@ -145,7 +168,7 @@ impl Target {
                 Some(cluster.nodes[cluster.leader().await?].metrics())
             }
             Self::Apps { apps, .. } => apps.metrics(apps.leader().await?),
-            Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
         })
     }
 
@@ -155,9 +178,14 @@ impl Target {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => cluster.stop().await,
             Self::Apps { apps, .. } => apps.stop().await,
             Self::Hosts(hosts) => hosts.stop().await,
-            Self::Kv(_) => Ok(()),
+            Self::Kv(_) | Self::Etcd(_) => Ok(()),
         }
     }
+}
+
+/// Returns the number of connections that `count` network clients share.
+fn links_of(count: usize, chosen: Option<usize>) -> usize {
+    chosen.unwrap_or(count.div_ceil(CLIENTS_PER_LINK)).clamp(1, LINKS_MAX)
 }
 
 /// The nodes' client ports, and the identity that they accept.
@@ -168,7 +196,7 @@ pub(crate) struct ClientPorts {
 }
 
 impl ClientPorts {
-    fn open(cluster: &Cluster) -> Result<Self, Box<dyn std::error::Error>> {
+    fn open(cluster: &Cluster) -> Result<Self, Box<dyn Error>> {
         let key = Identity::generate()?;
         let (mut members, mut serving) = (Vec::new(), Vec::new());
         for (node, (setup, _)) in cluster.nodes.iter().zip(&cluster.setups) {

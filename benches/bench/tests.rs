@@ -51,6 +51,40 @@ async fn every_counted_command_reaches_the_app() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_that_tables_refuse_is_no_write() {
+    let cluster = TestCluster::new(1).unwrap();
+    let nodes = cluster.start_tables::<StoredRecords>().await.unwrap();
+    // An empty queue has no first row to remove.
+    let bench = Bench::commands(&nodes, |number| Command::Enqueue(Record::new(number, 1)));
+
+    let load = Load::closed(1).warm_up(Duration::ZERO).duration(Duration::from_millis(500));
+    let measurement = bench.run(load).await.unwrap();
+
+    assert!(measurement.writes.is_none(), "{measurement:?}");
+    assert!(measurement.error.is_none_or(|error| error.contains("`apply` returned an error")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn next_release_handles_every_row_in_each_step() {
+    let report = run("--app record --replicas 1 --entries 5000 --seconds 0.1 --next-release").await;
+
+    let names = report.steps.iter().map(|step| step.name);
+    assert!(names.eq(["insert", "scan", "index", "migration", "timers"]));
+    assert!(report.steps[..4].iter().all(|step| step.rows > 0 && step.rows % 5000 == 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_get_the_writes() {
+    for flag in ["", " --remote"] {
+        let line = format!("--smoke --app record --replicas 1 --clients 1 --consumers 3{flag}");
+        let report = run(&line).await;
+
+        let delivered = &report.rows[1].measurement;
+        assert!(delivered.reads.is_some() && delivered.errors == 0, "{delivered:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_and_reads_take_their_given_time() {
     let load = "--app record --clients 1 --reads 50 --seconds 1";
     let report = run(&format!("{load} --command-micros 5000 --query-micros 15000")).await;

@@ -1,5 +1,6 @@
 //! Warms up and measures one load.
 
+use std::error::Error;
 use std::time::Duration;
 
 use paxos::bench::{Bench, Load, Measurement, Running};
@@ -13,6 +14,7 @@ use crate::target::{Placement, Target};
 /// The rate at which closed-loop clients submit their first requests. Encoding a gigabyte of
 /// commands at once would keep the nodes, which share the runtime, from sending heartbeats.
 const RAMP_BYTES_PER_SECOND: f64 = 128e6;
+const LAST_DELIVERY_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
@@ -41,6 +43,28 @@ impl Trial {
 
     pub(crate) async fn measure(&self, target: &Target, load: Load) -> Result<Measurement, String> {
         self.measure_row(target, load).await.map(|row| row.measurement)
+    }
+
+    /// Measures a load, and then the deliveries to `count` consumers that follow its writes.
+    pub(crate) async fn measure_consumers(
+        &self,
+        target: &Target,
+        load: Load,
+        count: usize,
+    ) -> Result<[Measurement; 2], Box<dyn Error>> {
+        let consumers = Bench::new(target.consumers(count, self.links).await?);
+        let reading = Load::closed(count).warm_up(load.warm_up);
+        let (writers, readers) =
+            tokio::join!(self.start(target, load, load.clients), consumers.start(reading));
+        let writers = writers?;
+        let readers = readers?;
+        tokio::time::sleep(load.duration).await;
+
+        // A consumer's last call needs a further write, and none comes if the writes fail.
+        let delivered = tokio::time::timeout(LAST_DELIVERY_MAX, readers.finish()).await;
+        let mut delivered = delivered.map_err(|_| "a consumer got no further write")??;
+        delivered.label = format!("{count} consumers");
+        Ok([writers.finish().await?, delivered])
     }
 
     pub(crate) async fn measure_row(&self, target: &Target, load: Load) -> Result<Row, String> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum as _};
 use paxos::core::sim::Preset;
-use paxos_chaos::preset::{self, OnProcesses};
 
 use crate::fault::{self, Fault};
 use crate::operator::{Action, Target};
+use crate::preset::{self, OnProcesses};
 
 const AFTER_HELP: &str = "\
 A run continues for up to five times its duration, until 1,000 operations have succeeded during

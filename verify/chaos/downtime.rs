@@ -11,11 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use paxos::core::sim::Preset;
-use paxos_chaos::preset::OnProcesses;
 use resp_client::{Client, Reply};
 use testkit::Rng;
 
 use crate::cluster::Cluster;
+use crate::preset::OnProcesses;
 use crate::say;
 
 /// The longest time from losing a leader to starting a campaign, with `kv`'s default settings.

@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
-use paxos_chaos::preset::Edge;
 use testkit::Rng;
 use testkit::proxy::{Rule, edges};
 
 use crate::cluster::Injection;
 use crate::fault::{Class, Fault};
+use crate::preset::Edge;
 use crate::shape::{Shape, cuts};
 
 /// The range of a process pause, in milliseconds.

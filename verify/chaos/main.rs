@@ -29,6 +29,7 @@ mod layout;
 mod load;
 mod namespace;
 mod operator;
+mod preset;
 mod programs;
 mod report;
 mod shape;

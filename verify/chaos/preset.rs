@@ -5,10 +5,10 @@
 use paxos_core::sim::{Preset, UnknownPreset};
 
 /// A directed link, as the indexes of its endpoints.
-pub type Edge = (usize, usize);
+pub(crate) type Edge = (usize, usize);
 
 /// Applies a simulator preset to real processes.
-pub trait OnProcesses {
+pub(crate) trait OnProcesses {
     /// Returns whether the preset is defined for this cluster size.
     fn fits(self, nodes: usize) -> bool;
     /// Returns whether the leader loses its quorum.
@@ -73,7 +73,7 @@ impl OnProcesses for Preset {
 }
 
 /// Parses a preset name, or `all`.
-pub fn parse(name: &str) -> Result<Vec<Preset>, String> {
+pub(crate) fn parse(name: &str) -> Result<Vec<Preset>, String> {
     if name == "all" {
         return Ok(Preset::ALL.to_vec());
     }

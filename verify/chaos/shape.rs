@@ -1,6 +1,6 @@
 //! The shapes of random partitions, taken from the literature on partial partitions.
 
-use paxos_chaos::preset::Edge;
+use crate::preset::Edge;
 use testkit::Rng;
 
 /// The topology of a partition.

@@ -47,7 +47,7 @@ pub(crate) fn compare<W>(what: &str, contenders: &[Contender<W>], works: &[W], r
 }
 
 /// Returns the median, or the upper of the two middle values.
-pub(crate) fn median(figures: &[f64]) -> f64 {
+fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted[sorted.len() / 2]

@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::figures::{Contender, compare};
 
 mod bare_task;
-pub(crate) mod openraft_nodes;
+mod openraft_nodes;
 mod our_nodes;
 
 /// Three nodes with an elected leader.

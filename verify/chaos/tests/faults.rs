@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use paxos::core::sim::Preset;
-use paxos_chaos::preset::Edge;
-use paxos_chaos::preset::{self, OnProcesses};
 use testkit::Rng;
 
 use crate::episode::{DrawInput, Episode, Step, draw};
 use crate::fault::{self, Fault};
+use crate::preset::Edge;
+use crate::preset::{self, OnProcesses};
 use crate::shape::{Shape, cuts};
 
 /// Returns the replicas that `node` reaches in both directions.

@@ -63,19 +63,30 @@ impl Client {
 
     /// Opens a watch stream.
     pub async fn watch(&self) -> Result<Watching, Status> {
-        self.watch_with(MetadataMap::new()).await
+        self.watch_with(MetadataMap::new(), None).await
+    }
+
+    /// Opens a watch stream with its first watch. etcd does not answer an empty stream.
+    pub async fn watch_of(&self, request: WatchCreateRequest) -> Result<Watching, Status> {
+        let request_union = Some(WatchRequestUnion::CreateRequest(request));
+        self.watch_with(MetadataMap::new(), Some(WatchRequest { request_union })).await
     }
 
     /// Opens a watch stream that fails if its member has no leader for a while.
     pub async fn watch_while_led(&self) -> Result<Watching, Status> {
         let mut metadata = MetadataMap::new();
         metadata.insert("hasleader", MetadataValue::from_static("true"));
-        self.watch_with(metadata).await
+        self.watch_with(metadata, None).await
     }
 
-    async fn watch_with(&self, metadata: MetadataMap) -> Result<Watching, Status> {
+    async fn watch_with(
+        &self,
+        metadata: MetadataMap,
+        first: Option<WatchRequest>,
+    ) -> Result<Watching, Status> {
         let (requests, mut given) = mpsc::unbounded_channel();
-        let outgoing = stream::poll_fn(move |context| given.poll_recv(context));
+        let later = stream::poll_fn(move |context| given.poll_recv(context));
+        let outgoing = stream::iter(first).chain(later);
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
         let mut request = Request::new(outgoing);

@@ -1,3 +1,0 @@
-//! The part of `chaos` that benches/peers uses too.
-
-pub mod preset;

@@ -1,5 +1,7 @@
 //! Tells replies and reads whether most voters have had the tables that they come from. Rule H28.
 
+use core::sync::atomic::{AtomicBool, Ordering};
+
 use paxos_core::ids::Slot;
 use tokio::sync::watch;
 
@@ -11,20 +13,23 @@ pub(crate) struct Slots {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Agreed(watch::Sender<Slots>);
+pub(crate) struct Agreed {
+    slots: watch::Sender<Slots>,
+    has_hint: AtomicBool,
+}
 
 impl Agreed {
     pub(crate) fn get(&self) -> Slots {
-        *self.0.borrow()
+        *self.slots.borrow()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Slots> {
-        self.0.subscribe()
+        self.slots.subscribe()
     }
 
     /// Returns whether the slot is later than the last agreed one.
     pub(crate) fn advance(&self, slot: Slot) -> bool {
-        self.0.send_if_modified(|slots| {
+        self.slots.send_if_modified(|slots| {
             let is_later = slot > slots.agreed;
             slots.agreed = slots.agreed.max(slot);
             is_later
@@ -32,6 +37,15 @@ impl Agreed {
     }
 
     pub(crate) fn discard_through(&self, slot: Slot) {
-        self.0.send_modify(|slots| slots.discarded = slot);
+        self.slots.send_modify(|slots| slots.discarded = slot);
+    }
+
+    /// Notes a sign that builds have differed, for a replica that may have missed that build list.
+    pub(crate) fn hint(&self) {
+        self.has_hint.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_hint(&self) -> bool {
+        self.has_hint.swap(false, Ordering::Relaxed)
     }
 }

@@ -135,6 +135,7 @@ impl Audited {
     /// Returns whether the replay since the start may be made durable. Rule H20.
     pub(crate) fn may_be_stored(&self) -> bool {
         self.audit.get().is_none_or(|audit| audit.standing(Standing::replay_objection).is_none())
+            && self.skips.get().is_none_or(|skips| !skips.awaits_digest())
     }
 
     /// Returns whether a panic may cost only its command, because the replicas agree on that.
@@ -145,9 +146,13 @@ impl Audited {
     /// Returns how to apply the commands of a slot, or `None` if they must wait. Rule H24.
     pub(crate) fn begin(&self, slot: Slot) -> Option<Plan> {
         let Some(skips) = self.skips.get() else { return Some(Plan::default()) };
-        // A peer may still have the data that this replica has deleted.
-        let digest = self.given_up.is_empty().then(|| fold(self.current().1.totals().digest));
+        let digest = self.comparable_digest(&self.current().1);
         skips.rules().begin(slot, digest)
+    }
+
+    fn comparable_digest(&self, summary: &Summary) -> Option<u64> {
+        // A peer or an earlier build may still have the data that this replica has deleted.
+        self.given_up.is_empty().then(|| fold(summary.totals().digest))
     }
 
     /// Reports the panics because of which the tables remain before a slot. Rule H25.
@@ -172,13 +177,20 @@ impl Audited {
     }
 
     /// Notes a slot before it is answered. It writes a few bytes, without an fsync.
-    pub(crate) fn on_applied(&self, slot: Slot) -> io::Result<()> {
+    pub(crate) fn on_applied(&self, slot: Slot, summary: &Summary) -> io::Result<()> {
         let Some((audit, skips)) = self.audit.get().zip(self.skips.get()) else { return Ok(()) };
+        let digest = self.comparable_digest(summary);
+        if digest.is_some_and(|digest| skips.contradicts(slot, self.last_panic(), digest)) {
+            audit.change(|standing| standing.on_contradicted(slot));
+        }
+
         // A replay that has changed is neither answered nor stored.
-        if audit.is_diverged() && !self.may_be_stored() {
+        let is_diverged = audit.is_diverged();
+        if is_diverged && audit.standing(Standing::replay_objection).is_some() {
             return Ok(());
         }
-        skips.on_progress(slot, self.last_panic(), audit.unconfirmed_panic().is_none())
+        let is_decided = audit.unconfirmed_panic().is_none();
+        skips.on_progress(slot, self.last_panic(), is_decided, digest.filter(|_| !is_diverged))
     }
 
     /// Returns a value to add to every form. Tables that have given up data are compared with those of

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction};
-use paxos::{Context, TestCluster};
+use paxos::{Context, ServiceError, TestCluster};
+use paxos_env::fs;
 use testkit::eventually;
 use tokio::time::{Instant, sleep};
 
+use super::replays::kill;
 use crate::support::simulation::simulate;
 
 const NAMES: Table<u64, String> = Table::new("names");
@@ -29,8 +32,8 @@ impl<const BUILD: u8> TableApp for Register<BUILD> {
     }
 }
 
-/// **H28** While the last build list has another build than their own, tables give no reply or answer from a slot
-/// until most voters have had their digest at that slot or a later one.
+/// **H28** While builds differ, tables give no reply or answer from a slot until most voters have had
+/// their digest at that slot or a later one, and have synced their tables since.
 #[test]
 fn h28_write_that_only_an_edited_index_accepts_is_neither_answered_nor_read() {
     simulate(async {
@@ -51,6 +54,58 @@ fn h28_write_that_only_an_edited_index_accepts_is_neither_answered_nor_read() {
         let rows =
             eventually("the repair", async || edited.read(|view| view.len(NAMES)).await.ok());
         assert_eq!(rows.await, 2);
+    });
+}
+
+#[test]
+fn h28_answered_write_outlasts_kills_and_a_rollback() {
+    simulate(async {
+        for (is_third_down, killed) in [(true, &[1][..]), (true, &[0, 1]), (false, &[0, 1, 2])] {
+            let cluster = TestCluster::new(3).unwrap();
+            let nodes = cluster.start_tables::<Register<0>>().await.unwrap();
+            assert_eq!(nodes[0].execute("ada".to_owned()).await, Ok(Ok(true)));
+            let edited = cluster.restart_tables::<Register<2>>(0).await.unwrap();
+            cluster.restart_tables::<Register<2>>(1).await.unwrap();
+            if is_third_down {
+                cluster.stop(2).await;
+            }
+            sleep(Duration::from_secs(5)).await;
+
+            assert_eq!(edited.execute("Ada".to_owned()).await, Ok(Ok(true)));
+            kill(&cluster, killed).await;
+            for index in killed {
+                // Release 0.1.8 does not read the digest in it.
+                fs::remove_file(cluster.dir(*index).join("audit/0/applied")).unwrap();
+            }
+
+            let opening = (killed[0]..3).map(|index| cluster.open_tables::<Register<0>>(index));
+            for node in try_join_all(opening).await.unwrap() {
+                let read = async || node.read(|view| view.len(NAMES)).await.ok();
+                assert_eq!(eventually("a read", read).await, 2, "{killed:?}");
+            }
+        }
+    });
+}
+
+/// **H30** Tables note their digest before each slot's replies. A replay under another build that reaches
+/// the noted slot with another digest counts as changed.
+#[test]
+fn h30_rollback_of_equal_builds_after_a_kill_is_refused_if_it_would_undo_a_write() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start_tables::<Register<2>>().await.unwrap();
+        for name in ["ada", "Ada"] {
+            assert_eq!(nodes[0].execute(name.to_owned()).await, Ok(Ok(true)));
+        }
+        kill(&cluster, &[0, 1, 2]).await;
+
+        let opening = (0..3).map(|index| cluster.open_tables::<Register<0>>(index));
+        for node in try_join_all(opening).await.unwrap() {
+            assert!(matches!(node.ready().await, Err(ServiceError::ChangedReplay(_))));
+        }
+        for node in cluster.start_tables::<Register<2>>().await.unwrap() {
+            assert_eq!(node.read(|view| view.len(NAMES)).await, Ok(2));
+        }
     });
 }
 

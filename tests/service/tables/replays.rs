@@ -235,6 +235,7 @@ fn h19_two_replays_do_not_outvote_the_tables_that_served() {
         kill(&cluster, &[1, 2]).await;
         for index in [1, 2] {
             fs::remove_file(cluster.dir(index).join("audit/0/digests")).unwrap();
+            fs::remove_file(cluster.dir(index).join("audit/0/applied")).unwrap();
         }
 
         let opening = [1, 2].map(|index| cluster.open_tables::<Shop<NEXT>>(index));

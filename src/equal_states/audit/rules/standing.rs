@@ -253,6 +253,15 @@ impl Standing {
         }
     }
 
+    /// Notes that the tables differ from those that another build had after `slot`. Rule H30.
+    #[allow(dead_code, reason = "only tables note a digest")]
+    pub(crate) fn on_contradicted(&mut self, slot: Slot) {
+        // A record of that slot names the table.
+        if self.replay_objection().is_none() {
+            self.replay = Replay::Changed { slot, field: "the tables".to_owned() };
+        }
+    }
+
     /// Takes the last panic in tables that were opened or copied, or zero. Only a record of that slot
     /// or a later one shows that it was confirmed. Rule H22.
     pub(crate) fn on_panic_found(&mut self, slot: Slot, recorded: Slot) {

@@ -204,6 +204,11 @@ impl Skips {
         Some(listed.iter().any(|one| one.build != self.own.build))
     }
 
+    /// Returns whether that list names a member.
+    pub(crate) fn is_listed_at(&self, slot: Slot, id: ReplicaId) -> bool {
+        self.log.list_before(slot).unwrap_or_default().iter().any(|one| one.member() == id)
+    }
+
     /// Returns whether a slot is known to have been applied whole, or the record will show that.
     fn is_settled(&self, slot: Slot) -> bool {
         let mut known = self.answers.values().map(|answer| answer.progress);

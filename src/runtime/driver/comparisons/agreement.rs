@@ -46,6 +46,8 @@ impl Comparisons {
         opinion: Opinion,
     ) {
         if deps.replica.peers().contains(&from) {
+            // That peer waits for this replica's digests.
+            deps.env.shared.agreed.hint();
             self.agreement.on_peer(from, slot, opinion);
             self.judge_agreement(deps, slot);
         }

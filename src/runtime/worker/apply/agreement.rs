@@ -1,29 +1,47 @@
 //! Tells which slots of tables no answer may show yet, because a repair could undo them. Rule H28.
+//!
+//! # Invariants
+//!
+//! - A digest leaves only once the tables are durable, so no other build computes its slot again.
 
 use paxos_core::ids::Slot;
 
 use super::Untyped;
+use crate::equal_states::agreement::Opinion;
 use crate::runtime::mailbox::AuditEvent;
+use crate::types::error::StopReason;
 
-/// Present while the last build list has another build than this replica's.
-#[derive(Clone, Copy, Default)]
+/// In a backlog, so many slots share one sync.
+const UNSENT_MAX: usize = 64;
+
+/// Present from a build list with another build than this replica's, until one has all voters and
+/// only this build.
+#[derive(Default)]
 pub(super) struct MixedBuilds {
     /// The last slot that has changed the tables since then.
     changed: Slot,
+    /// The digests that wait for the next sync.
+    unsent: Vec<(Slot, Opinion)>,
 }
 
 impl Untyped {
     /// Call it before each slot of audited tables.
     pub(super) fn note_builds(&mut self, slot: Slot) {
-        let Some(skips) = self.inbox.shared.skips.get() else { return };
-        let differ = skips.rules().builds_differ_at(slot);
-        match differ {
-            Some(true) => self.mixed = self.mixed.or(Some(MixedBuilds::default())),
-            Some(false) if self.mixed.is_some() && !self.inbox.shared.is_diverged() => {
-                self.mixed = None;
-                self.inbox.shared.agreed.advance(self.applied);
-            }
-            Some(false) | None => {}
+        let shared = &self.inbox.shared;
+        let Some(skips) = shared.skips.get() else { return };
+        let Some(differ) = skips.rules().builds_differ_at(slot) else { return };
+
+        // A list omits a voter that is down, and which may return with the other build.
+        let were_mixed = shared.agreed.take_hint() || self.mixed.is_some();
+        let omits_voter = || {
+            let membership = shared.membership();
+            membership.voters().iter().any(|voter| !skips.rules().is_listed_at(slot, voter.id))
+        };
+        if differ || were_mixed && omits_voter() {
+            self.mixed.get_or_insert_default();
+        } else if self.mixed.is_some() && !shared.is_diverged() {
+            self.mixed = None;
+            shared.agreed.advance(self.applied);
         }
     }
 
@@ -39,6 +57,7 @@ impl Untyped {
     /// Returns the slot that must be agreed before an answer from the current tables may leave.
     pub(super) fn unagreed(&self) -> Option<Slot> {
         self.mixed
+            .as_ref()
             .map(|mixed| mixed.changed)
             .filter(|slot| *slot > self.inbox.shared.agreed.get().agreed)
     }
@@ -51,19 +70,48 @@ impl Untyped {
         panic.into_iter().chain(agreed).min()
     }
 
-    /// Gives the driver the digest of the slot that was just applied.
-    pub(super) fn send_opinion(&self) {
+    /// Keeps the digest of the slot that was just applied.
+    pub(super) fn note_opinion(&mut self) {
         let shared = &self.inbox.shared;
         let slot = self.applied;
         if slot >= self.included
             && slot > shared.committed_at_start
             && shared.replay_objection().is_none()
+            && shared.skips.get().is_some_and(|skips| !skips.awaits_digest())
+            && let Some(mixed) = &mut self.mixed
         {
-            self.notify_driver(AuditEvent::Opinion(
-                slot,
-                self.machine.digest().map(|digest| digest.0),
-            ));
+            mixed.unsent.push((slot, self.machine.digest().map(|digest| digest.0)));
         }
+    }
+
+    pub(super) fn are_opinions_due(&self) -> bool {
+        let unsent = self.mixed.as_ref().map_or(0, |mixed| mixed.unsent.len());
+        unsent >= UNSENT_MAX || unsent > 0 && self.inbox.work.is_empty()
+    }
+
+    /// Syncs the tables, and then gives the driver the digests that have waited for that.
+    pub(super) async fn send_opinions(&mut self) -> Result<(), StopReason> {
+        let Some(mixed) = &mut self.mixed else { return Ok(()) };
+        let unsent = core::mem::take(&mut mixed.unsent);
+        let shared = &self.inbox.shared;
+        if unsent.is_empty() || shared.is_incomplete() || shared.replay_objection().is_some() {
+            return Ok(());
+        }
+
+        // Tables sync through their last command, so a slot without one costs no write.
+        let slot = self.applied;
+        let sync = self.machine.sync_state(Slot::ZERO).expect("tables can be synced");
+        let synced =
+            self.inbox.drive(sync).await.map_err(|what| StopReason::Apply { slot, what })?;
+        if let Err(error) = synced {
+            let reason = StopReason::SyncState { slot, error: error.into() };
+            return self.after_failed_sync(reason).await;
+        }
+
+        for (slot, opinion) in unsent {
+            self.notify_driver(AuditEvent::Opinion(slot, opinion));
+        }
+        Ok(())
     }
 
     /// Fails the reads that wait for the agreement on tables which a copy has replaced.

@@ -17,6 +17,7 @@ pub(super) enum Rare<'a> {
     CatchUp,
     CheckReplay,
     Markers(&'a Batch),
+    Opinions,
     MarkApplied,
     End,
 }
@@ -33,7 +34,12 @@ impl Untyped {
                 Rare::CatchUp => self.catch_up().await?,
                 Rare::CheckReplay if self.auditee.is_some() => self.check_replay().await,
                 Rare::CheckReplay => self.check_machine_replay().await?,
-                Rare::Markers(batch) => self.apply_markers(batch).await?,
+                Rare::Markers(batch) => {
+                    // A confirmation counts as an agreement, so it needs durable tables too.
+                    self.send_opinions().await?;
+                    self.apply_markers(batch).await?;
+                }
+                Rare::Opinions => self.send_opinions().await?,
                 Rare::MarkApplied => self.write_mark(Some(self.applied)).await?,
                 Rare::End => {
                     // The next incarnation may open the same files. No snapshot depends on the outcome.

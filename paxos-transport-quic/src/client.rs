@@ -7,7 +7,7 @@
 
 use core::fmt;
 use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{KeyPin, Member};
 use paxos_core::port::{ClientConnector, ClientLink, Connecting};
-use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream, WriteError};
 use tokio::time::timeout;
 
 use crate::admission::ConnectionGuard;
@@ -218,7 +218,9 @@ impl Stream {
         let ending = self.ending.get_or_insert_with(|| {
             Box::pin(async move { timeout(2 * CLOSE_GRACE, connection.closed()).await.ok() })
         });
-        ending.as_mut().poll(cx).map(|closed| match closed {
+        let closed = ready!(ending.as_mut().poll(cx));
+        self.ending = None;
+        Poll::Ready(match closed {
             Some(error) => Err(aborted(describe(error.into()))),
             None => Ok(0),
         })
@@ -291,6 +293,10 @@ impl ClientLink for Stream {
         match Pin::new(send).poll_write(cx, bytes) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(count)) => Poll::Ready(Ok(count)),
+            // The other end has dropped its link, and its reason follows.
+            Poll::Ready(Err(error @ WriteError::Stopped(_))) => {
+                self.poll_ending(cx).map(|ended| ended.and_then(|_| Err(self.fallen(&error))))
+            }
             Poll::Ready(Err(error)) => Poll::Ready(Err(self.fallen(&error))),
         }
     }

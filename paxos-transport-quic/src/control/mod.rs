@@ -475,7 +475,14 @@ impl Admission {
         let is_node = is_node.map_err(|why| Close::ours(Code::Key, why.to_string()))?;
 
         let permit = Arc::clone(&self.connections[usize::from(is_node)]).try_acquire_owned();
-        permit.map_err(|_| Close::ours(Code::Shutdown, "too many connections"))
+        permit.map_err(|_| {
+            let text =
+                format!("too many connections: the port takes {CONNECTIONS_MAX} of this kind");
+            if self.warnings.lock().admit(paxos_env::time::now(), self.limits.refused_interval) {
+                tracing::warn!(has_node_credentials = is_node, "{text}");
+            }
+            Close::ours(Code::Shutdown, text)
+        })
     }
 
     async fn admit(&self, connection: &Connection) -> Result<ControlStream, Close> {

@@ -92,11 +92,12 @@ pub(crate) struct Quota {
 }
 
 impl Quota {
+    /// The error names the limit that is reached.
     pub(crate) fn take(
         counts: &Arc<Counts>,
         key: Option<KeyPin>,
         options: &ServeOptions,
-    ) -> Option<Self> {
+    ) -> Result<Self, String> {
         let mut by_key = counts.by_key();
         let now = time::now();
         // Remember a disconnected key until its rate limit window ends.
@@ -105,12 +106,16 @@ impl Quota {
         let all: usize = by_key.values().map(|usage| usage.links).sum();
         let usage =
             by_key.entry(key).or_insert(KeyUsage { links: 0, opened: BTreeMap::new(), since: now });
-        if all >= options.links_max || usage.links >= options.links_per_key_max {
-            return None;
+        if all >= options.links_max {
+            return Err(format!("all {all} links of `remote.links_max` are in use"));
+        }
+        if usage.links >= options.links_per_key_max {
+            let count = usage.links;
+            return Err(format!("one client has all {count} links of `remote.links_per_key_max`"));
         }
 
         usage.links += 1;
-        Some(Self { counts: Arc::clone(counts), key })
+        Ok(Self { counts: Arc::clone(counts), key })
     }
 }
 

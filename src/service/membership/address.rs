@@ -23,9 +23,11 @@ use crate::service::state::State;
 use crate::settings::Settings;
 
 const PROBLEM: &str = "address";
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A move that takes less time is not a problem.
 const QUIET_FOR: Duration = Duration::from_secs(2);
+/// A load balancer that picks one of three nodes at random passes them once in 6,500 times.
+const BALANCER_PROBES: usize = 8;
 
 /// Returns this node's address according to its settings, if the membership lacks it.
 ///
@@ -205,7 +207,7 @@ pub(super) async fn is_own_address(state: &State, address: &str) -> bool {
     probe.is_ok_and(|node| node.process == state.process)
 }
 
-/// Returns the listed peer that is this node, if there is exactly one.
+/// Returns the listed peer that is this node, if there is exactly one and it is no load balancer.
 pub(super) async fn listed_address(state: &State) -> Option<String> {
     let discovery = &state.discovery;
     // Without its name, this node would record its IP address.
@@ -215,7 +217,18 @@ pub(super) async fn listed_address(state: &State) -> Option<String> {
 
     let mut own = peers.iter().zip(join_all(probes).await).filter(|(_, is_own)| *is_own);
     let (address, _) = own.next()?;
-    own.next().is_none().then(|| address.clone())
+    (own.next().is_none() && !is_balanced(state, address).await).then(|| address.clone())
+}
+
+/// Returns whether some new connections to `address` lead to another node.
+async fn is_balanced(state: &State, address: &str) -> bool {
+    let probe = |_| exchange::describe_over(&state.endpoint, address, state.endpoint.own_paths());
+    !state.is_bound_to(address)
+        && join_all((0..BALANCER_PROBES).map(probe))
+            .await
+            .iter()
+            .flatten()
+            .any(|node| node.process != state.process)
 }
 
 /// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.

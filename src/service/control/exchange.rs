@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::service::error::OperationError;
 use crate::service::protocol::description::{Description, Probe};
-use crate::service::protocol::message::{Request, Response, decode};
+use crate::service::protocol::message::{DESCRIBE, Request, Response, decode};
 
 /// The size limit of a message: more than the largest membership needs.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -65,8 +65,7 @@ pub(crate) async fn describe_over(
 ) -> Probe {
     wait_for_lookup(endpoint, address).await.map_err(|error| error.to_string())?;
     let link = endpoint.connect_over(address, paths).await.map_err(|error| error.to_string())?;
-    let request = Request::Describe { member: None, caller: None, unresolved: None };
-    match ask(link, &request, endpoint.limits().handshake_timeout * 2).await {
+    match ask(link, &DESCRIBE, endpoint.limits().handshake_timeout * 2).await {
         Ok((Response::Description(description), _)) => Ok(*description),
         other => Err(failure(other).to_string()),
     }
@@ -120,7 +119,8 @@ pub(crate) async fn call_with(
     }
 }
 
-async fn ask(
+/// Like [`call`], on a connection that is new or has carried only descriptions.
+pub(crate) async fn ask(
     mut link: Box<dyn ClientLink>,
     request: &Request,
     limit: Duration,

@@ -13,7 +13,7 @@ use crate::service::control::stream::LinkStream;
 use crate::service::control::{exchange, network};
 use crate::service::directory::credentials;
 use crate::service::error::{OperationError, ServiceError};
-use crate::service::protocol::message::{self, Response};
+use crate::service::protocol::message::{self, DESCRIBE, Response};
 use crate::service::routing::connector::check_names;
 use crate::settings::Settings;
 
@@ -68,20 +68,20 @@ impl RemoteAdmin {
         request: &Request,
     ) -> Result<RemoteAnswers, OperationError> {
         // The same secret may also admit to a cluster of another name, such as one for tests.
-        let describe = message::Request::Describe { member: None, caller: None, unresolved: None };
         let limit = self.endpoint.limits().handshake_timeout * 2;
         let asking =
-            exchange::call_with(&self.endpoint, address, &describe, limit, OperationError::Refused);
-        let description = match asking.await {
-            Ok((Response::Description(description), _)) => *description,
+            exchange::call_with(&self.endpoint, address, &DESCRIBE, limit, OperationError::Refused);
+        let (description, link) = match asking.await {
+            Ok((Response::Description(description), link)) => (*description, link),
             Err(refusal @ OperationError::Refused(_)) => return Err(refusal),
             other => return Err(OperationError::Unavailable(exchange::failure(other).to_string())),
         };
         check_names(&self.settings, description).map_err(OperationError::Refused)?;
 
+        // Behind a load balancer, another connection could lead to another node.
         let request = message::Request::Admin(request.to_line());
         let limit = self.settings.node.request_timeout;
-        match exchange::call(&self.endpoint, address, &request, limit).await {
+        match exchange::ask(link, &request, limit).await {
             Ok((Response::Accepted, link)) => {
                 Ok(RemoteAnswers(BufReader::new(LinkStream(link)), self.home.clone()))
             }

@@ -16,6 +16,9 @@ use crate::service::protocol::own_report::OwnReport;
 
 /// The longest time that a node holds a [`Request::Watch`].
 pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The request for a description, from a caller that does not introduce itself.
+pub(crate) const DESCRIBE: Request =
+    Request::Describe { member: None, caller: None, unresolved: None };
 /// The nesting limit of a message.
 const NESTING_MAX: usize = 32;
 /// How every release begins its refusal of a request that it cannot decode.

@@ -2,6 +2,7 @@
 
 use core::fmt::Display;
 use core::time::Duration;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
@@ -15,7 +16,8 @@ use super::node::Node;
 use super::outcome::Check;
 use super::plan::Action;
 use super::site::Site;
-use super::world::Process;
+use super::world::{Detour, Process};
+use crate::settings::Settings;
 use crate::sim::{Rng, digest_of};
 use crate::types::error::ClientError;
 
@@ -160,9 +162,13 @@ pub(super) async fn send_within(
     Ok(result)
 }
 
-pub(super) async fn connect(site: &Site, group: GroupId) -> Option<Box<dyn Client>> {
+pub(super) async fn connect(
+    site: &Site,
+    group: GroupId,
+    settings: Settings,
+) -> Option<Box<dyn Client>> {
     let kind = site.setup.layout.kind_of(group).expect("the cluster runs such groups");
-    site.program.connect(site.client_settings(), group, kind).await
+    site.program.connect(settings, group, kind).await
 }
 
 /// Sends a command or a read through a remote client, and checks the result.
@@ -210,6 +216,7 @@ pub(super) async fn run_local(site: &Site, mut rng: Rng) {
 }
 
 /// Uses one group through a remote client, and connects again after some of its failures.
+/// Some of the clients reach only one node.
 pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
     loop {
         sleep(PAUSE_MAX * 4).await;
@@ -218,7 +225,15 @@ pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
             continue;
         }
         let group = *rng.pick(&groups);
-        let Some(client) = connect(site, group).await else { continue };
+        let mut settings = site.client_settings();
+        if rng.chance(250) {
+            let only = site.contact(&mut rng);
+            let open = only.machine.address();
+            settings.peers = vec![only.address()];
+            settings =
+                settings.carrier(Detour(move |to: SocketAddr| (to.ip() == open).then_some(to)));
+        }
+        let Some(client) = connect(site, group, settings).await else { continue };
 
         loop {
             let command = draw(site, group, &mut rng);

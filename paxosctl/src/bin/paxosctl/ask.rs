@@ -181,8 +181,8 @@ fn connect_error(socket: &Path, error: &io::Error) -> RequestError {
     }
 }
 
-/// Adds time for the two connections that precede a request to another machine. They take about six
-/// round trips, and fail by themselves if nothing answers.
+/// Adds time for the connection and the check of names that precede a request to another machine.
+/// They fail by themselves if nothing answers.
 fn allowance(socket: &Path, timeout: Duration) -> Duration {
     let is_remote = crate::nodes::as_address(socket).is_some();
     if is_remote { timeout + timeout.min(CONNECT_TIME_MAX) * 2 } else { timeout }

@@ -69,7 +69,10 @@ pub(crate) fn any_peer(timeout: Duration) -> Result<String, Failure> {
     if peers.is_empty() {
         return Err(Failure::Usage(crate::nodes::NONE_GIVEN.to_owned()));
     }
+    first_to_answer(peers, timeout)
+}
 
+fn first_to_answer(peers: Vec<String>, timeout: Duration) -> Result<String, Failure> {
     let (sender, outcomes) = mpsc::channel();
     for peer in peers {
         let sender = sender.clone();
@@ -99,8 +102,16 @@ pub(crate) fn any_peer(timeout: Duration) -> Result<String, Failure> {
     leaderless.ok_or_else(|| ask::combine_errors(failures))
 }
 
-/// Returns the addresses of all members, according to any peer.
+/// Returns the addresses of all members, according to any peer. Adds that peer if none of them
+/// answers, as from behind a load balancer.
 pub(crate) fn all_members(timeout: Duration) -> Result<Vec<String>, Failure> {
-    let members = crate::removed::members(any_peer(timeout)?.as_ref(), timeout)?;
-    Ok(members.into_iter().filter_map(|member| member.addresses.into_iter().next()).collect())
+    let peer = any_peer(timeout)?;
+    let members = crate::removed::members(peer.as_ref(), timeout)?;
+    let mut addresses: Vec<_> =
+        members.into_iter().filter_map(|member| member.addresses.into_iter().next()).collect();
+
+    if !addresses.contains(&peer) && first_to_answer(addresses.clone(), timeout).is_err() {
+        addresses.push(peer);
+    }
+    Ok(addresses)
 }

@@ -3,11 +3,12 @@
 pub(crate) mod call;
 pub(crate) mod calls;
 pub(crate) mod channel;
+pub(crate) mod dial;
 mod explicit_sessions;
 mod former;
 pub(crate) mod options;
 pub(super) mod progress;
-pub(crate) mod reconnect;
+mod reconnect;
 #[cfg(feature = "service")]
 pub(crate) mod routed;
 pub(crate) mod session;

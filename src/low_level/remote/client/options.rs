@@ -36,8 +36,8 @@ pub struct RemoteOptions {
     pub requests_max: usize,
     /// The maximum size of an answer in bytes, at least 2 KiB. Default 8 MiB.
     pub frame_bytes_max: usize,
-    /// Whether to reconnect to the leader when a node's greeting names one. Any node can serve
-    /// requests, but the leader saves a round trip between nodes. Default true.
+    /// Whether to move to the leader that a node's greeting names, once that is reached. Any node can
+    /// serve requests, but the leader saves a round trip between nodes. Default true.
     pub follow_leader: bool,
 }
 

@@ -8,21 +8,18 @@
 //! - A node is gone only if it does not greet, while another node does and names a different leader.
 //! - A link starts at most one check per [`CHECK_INTERVAL`].
 
-use core::future::{pending, poll_fn};
+use core::future::pending;
 use core::time::Duration;
-use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use paxos_core::ids::ReplicaId;
-use paxos_core::port::ClientConnector;
 use tokio::time::sleep;
 
-use crate::low_level::remote::wire::{self, Assembler, Frame, GREETING_BYTES_MAX, Hello, Welcome};
-use crate::low_level::remote::{LinkIo, after, poll_link};
+use crate::low_level::remote::after;
+use crate::low_level::remote::client::dial::Dialler;
 
 /// Limits the handshakes that clients add to a cluster that is merely slow.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,8 +29,7 @@ const OTHERS_MAX: usize = 2;
 /// The node at the other end of a link.
 #[derive(Clone)]
 pub(super) struct Target {
-    pub(super) connector: Arc<dyn ClientConnector>,
-    pub(super) hello: Hello,
+    pub(super) dialler: Dialler,
     pub(super) replica: ReplicaId,
 }
 
@@ -89,7 +85,7 @@ impl SilenceCheck {
 impl Target {
     async fn check(self, patience: Duration) -> Option<ReplicaId> {
         let mut asked = FuturesUnordered::new();
-        for other in self.connector.replicas() {
+        for other in self.dialler.connector.replicas() {
             if other != self.replica && asked.len() < OTHERS_MAX {
                 asked.push(self.wait_for_other_leader(other, patience));
             }
@@ -98,39 +94,23 @@ impl Target {
         tokio::select! {
             biased;
             other = asked.next() => other,
-            Some(_) = self.greet(self.replica) => None,
+            true = self.is_greeting() => None,
         }
+    }
+
+    /// Behind a load balancer, another member may greet in its place. That says nothing about it.
+    async fn is_greeting(&self) -> bool {
+        let greeted = self.dialler.greet(self.replica).await;
+        greeted.is_ok_and(|node| node.welcome.replica == self.replica)
     }
 
     /// Returns `other` once it names a leader that is not this node.
     async fn wait_for_other_leader(&self, other: ReplicaId, pause: Duration) -> ReplicaId {
         loop {
             sleep(pause).await;
-            let leader = self.greet(other).await.and_then(|welcome| welcome.leader);
+            let leader = self.dialler.greet(other).await.ok().and_then(|node| node.welcome.leader);
             if leader.is_some_and(|leader| leader != self.replica) {
                 return other;
-            }
-        }
-    }
-
-    /// Opens a link only to get its greeting.
-    async fn greet(&self, replica: ReplicaId) -> Option<Welcome> {
-        let mut link = self.connector.connect(replica).await.ok()?;
-        let mut out = BytesMut::new();
-        wire::encode(&mut out, &Frame::Hello(self.hello));
-
-        let mut assembler = Assembler::new(GREETING_BYTES_MAX);
-        let mut buffer = vec![0; GREETING_BYTES_MAX];
-        loop {
-            let io = poll_fn(|cx| poll_link(&mut *link, cx, &mut out, Some(&mut buffer[..]))).await;
-            let mut bytes = match io.ok()? {
-                LinkIo::Wrote => continue,
-                LinkIo::Read(0) => return None,
-                LinkIo::Read(count) => &buffer[..count],
-            };
-            if let Some(body) = assembler.next(&mut bytes).ok()? {
-                let Frame::Welcome(welcome) = wire::decode(body).ok()? else { return None };
-                return Some(welcome);
             }
         }
     }

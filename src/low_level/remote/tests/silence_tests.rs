@@ -121,6 +121,7 @@ impl ClientLink for Link {
 struct Served {
     by: Bytes,
     took: Duration,
+    /// The number of links that were opened after the fault.
     links: usize,
 }
 
@@ -135,6 +136,7 @@ async fn send(kind: fn(Payload) -> CallKind, round_trip: Duration, fault: Fault)
     call().await.unwrap();
 
     tokio::time::sleep_until(fault_at).await;
+    nodes.links.store(0, Ordering::Relaxed);
     let by = call().await.unwrap().payload;
     Served { by, took: fault_at.elapsed(), links: nodes.links.load(Ordering::Relaxed) }
 }
@@ -158,7 +160,7 @@ fn client_leaves_a_killed_leader_soon_after_the_election() {
 #[test]
 fn client_stays_with_a_follower_whose_disk_or_network_is_slow() {
     simulate(async {
-        for (round_trip, links) in [(SECOND / 500, 2), (SECOND * 3 / 5, 1)] {
+        for (round_trip, links) in [(SECOND / 500, 1), (SECOND * 3 / 5, 0)] {
             let fault = Fault {
                 greets_in: round_trip,
                 answers_in: 2 * SECOND,

@@ -99,7 +99,7 @@ impl<'a> Target<'a> {
         let groups = groups_of(site, site.contact(rng));
         let group = *(!groups.is_empty()).then(|| rng.pick(&groups))?;
         let timeout = replicas(site).iter().map(|(.., replica)| replica.request_timeout()).max()?;
-        let remote = clients::connect(site, group).await?;
+        let remote = clients::connect(site, group, site.client_settings()).await?;
         Some(Self { site, group, timeout, remote })
     }
 

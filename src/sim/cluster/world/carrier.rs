@@ -1,6 +1,6 @@
 //! The simulated network as a [`StreamCarrier`].
 
-use core::future::poll_fn;
+use core::future::{pending, poll_fn};
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
@@ -96,6 +96,28 @@ impl StreamCarrier for SimCarrier {
             sleep(Duration::from_secs(pause)).await;
         }
         Err(ErrorKind::TimedOut.into())
+    }
+}
+
+/// A [`SimCarrier`] behind a firewall or a load balancer. The function gives the address that a
+/// connection really goes to, or `None` if its packets are dropped.
+pub(crate) struct Detour<F>(pub(crate) F);
+
+impl<F: Fn(SocketAddr) -> Option<SocketAddr> + Send + Sync + 'static> StreamCarrier for Detour<F> {
+    type Stream = SimStream;
+    type Listener = SimListener;
+
+    fn listen(&self, address: &str) -> io::Result<SimListener> {
+        SimCarrier.listen(address)
+    }
+
+    async fn accept(&self, listener: &mut SimListener) -> io::Result<SimStream> {
+        SimCarrier.accept(listener).await
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<SimStream> {
+        let Some(address) = self.0(parse(address)?) else { return pending().await };
+        SimCarrier.connect(&address.to_string()).await
     }
 }
 

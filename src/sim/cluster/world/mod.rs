@@ -37,7 +37,7 @@ use parking_lot::{Mutex, MutexGuard};
 use paxos_core::sim::Rng;
 use paxos_transport_quic::CustomCarrier;
 
-pub(crate) use self::carrier::SimCarrier;
+pub(crate) use self::carrier::{Detour, SimCarrier};
 pub(crate) use self::failure::WorldFailure;
 pub(crate) use self::machine::{Lookups, Machine, Speeds};
 use self::names::Names;

@@ -9,6 +9,7 @@ mod lookups;
 mod network;
 mod nodes;
 mod processes;
+mod reach;
 mod restarts;
 mod slowness;
 

@@ -195,7 +195,7 @@ const PROPERTIES: [&str; 7] = [
     "single::one_value_is_chosen",
 ];
 /// These take a hundred times as long as all other rules together.
-const SLOW: [&str; 11] = [
+const SLOW: [&str; 9] = [
     "presets::",
     "elections::e12_a_cluster",
     "rejoin::rejoin_after_1_000_election_timeouts",
@@ -203,8 +203,6 @@ const SLOW: [&str; 11] = [
     "flow::slow_follower_does_not_slow",
     "config::no_message_exceeds",
     "leases::leases_do_not_overlap",
-    "changes::r46_cluster_grows_and_shrinks",
-    "changes::r47_random_membership_changes",
     "teaching_code_bugs::n10_quorums_intersect",
     "agreement::digest_distinguishes",
 ];

@@ -9,7 +9,6 @@
 
 mod addresses;
 mod agreement;
-mod changes;
 mod codec;
 mod config;
 mod counters;

@@ -316,15 +316,15 @@ impl Tests {
         [self.seeded, &["--nocapture"]].concat()
     }
 
-    /// Returns the arguments of each run: the quick tests, then the slow ones unless `is_brief`.
-    pub(crate) fn passes(&self, is_brief: bool) -> Vec<Vec<&'static str>> {
+    /// Returns the arguments of each run: the quick tests, then the slow ones.
+    pub(crate) fn passes(&self) -> Vec<Vec<&'static str>> {
         let mut quick = [self.filter(), skip(self.slow)].concat();
         if self.seeds > 0 {
             // Shows a failing seed while other tests still run.
             quick.push("--nocapture");
         }
         let mut passes = vec![quick];
-        if !self.slow.is_empty() && !is_brief {
+        if !self.slow.is_empty() {
             passes.push(self.slow.to_vec());
         }
         passes

@@ -17,7 +17,6 @@
 
 mod catalogue;
 mod check;
-mod generated;
 mod layer;
 mod lexer;
 mod output;
@@ -29,7 +28,7 @@ mod scratch;
 mod shared_build;
 mod source;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::{Mutex, mpsc};
 use std::thread;
@@ -37,7 +36,6 @@ use std::time::Instant;
 
 use catalogue::Mutant;
 use clap::Parser;
-use generated::Results;
 use layer::{Layer, SEEDS, Verdict};
 use row::Row;
 use runner::{Run, Runner};
@@ -72,11 +70,8 @@ struct Arguments {
     #[arg(long, value_name = "N")]
     seeds: Option<u64>,
     /// Run the entries marked `pending`
-    #[arg(long, overrides_with = "blind")]
+    #[arg(long)]
     pending: bool,
-    /// Run the mutants that cargo-mutants lists in FILE; see verify/mutants/README.md
-    #[arg(long, value_name = "FILE")]
-    blind: Option<PathBuf>,
     /// Do not run the layers on the unmutated copy first
     #[arg(long)]
     no_baseline: bool,
@@ -87,7 +82,7 @@ struct Arguments {
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
     /// Store the killing tests of caught mutants in the catalogue, and clear `pending`
-    #[arg(long, visible_alias = "write-table", conflicts_with_all = ["layer", "blind"])]
+    #[arg(long, visible_alias = "write-table", conflicts_with = "layer")]
     record: bool,
     /// Validate the catalogues and list every stale entry, without building anything
     #[arg(long)]
@@ -119,32 +114,17 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     if arguments.check {
         return Ok(check::run(root, &files, &all));
     }
-    match &arguments.blind {
-        None => all.retain(|mutant| mutant.pending == arguments.pending),
-        Some(list) => all = generated::read(list, &sources)?,
-    }
-    let mut chosen = choose(&all, arguments);
+    all.retain(|mutant| mutant.pending == arguments.pending);
+    let chosen = choose(&all, arguments);
     if chosen.is_empty() {
         return Err("no mutant matches the arguments".to_owned());
-    }
-    let mut results = None;
-    if let Some(list) = &arguments.blind {
-        chosen = generated::open(chosen, results.insert(Results::open(list)));
     }
     let mut scratch = Scratch::open(root, &files, arguments.lane.as_deref())?;
     let runner = Runner::new(scratch.tree(), scratch.target(), chosen.len());
     let layers = chosen.iter().flat_map(|mutant| layers_of(mutant, arguments)).collect();
     let shared_build = SharedBuild::build(&runner, &mut scratch, &sources, &chosen, &layers)?;
     if !arguments.no_baseline {
-        let few = results.as_ref().map_or(SEEDS, |_| generated::SEEDS);
-        baseline(&runner, &scratch, &shared_build, arguments.seeds.unwrap_or(few))?;
-    }
-    if let Some(mut results) = results {
-        let context = (&runner, &scratch, &shared_build);
-        let left = generated::judge(&chosen, &mut results, arguments.seeds, context)?;
-        scratch.restore()?;
-        println!("total {} left {left}", chosen.len());
-        return Ok(left == 0);
+        baseline(&runner, &scratch, &shared_build, arguments.seeds.unwrap_or(SEEDS))?;
     }
     let mut caught = 0;
     let mut report = |row: Row<'_>| {
@@ -223,7 +203,7 @@ fn examine<'m>(
     let mut found = Vec::new();
     for layer in layers_of(mutant, arguments) {
         let known = mutant.killed_by.get(&layer).map(String::as_str);
-        let seen = run(layer, &Run { seeds, known, number, is_brief: false });
+        let seen = run(layer, &Run { seeds, known, number });
         let passed = matches!(seen, Verdict::Survived { .. } | Verdict::DoesNotBuild(_));
         found.push((layer, seen));
         if passed {

@@ -18,8 +18,8 @@ use crate::schemata::VARIABLE;
 /// Timeouts, which only a hung build or layer reaches.
 const BUILD_LIMIT: Duration = Duration::from_secs(900);
 const RUN_LIMIT: Duration = Duration::from_secs(240);
-/// The timeout of quick runs, which normally take a second and are repeated thousands of times.
-const BRIEF_LIMIT: Duration = Duration::from_secs(20);
+/// The timeout for listing a program's tests.
+const LIST_LIMIT: Duration = Duration::from_secs(20);
 /// The address-space limit in KiB, since a mutant may allocate endlessly.
 const MEMORY_MAX: u64 = 8 << 20;
 /// The lowest expected seed rate on a shared machine.
@@ -56,8 +56,6 @@ pub(crate) struct Run<'a> {
     pub(crate) known: Option<&'a str>,
     /// The mutant to activate in the shared build, if any.
     pub(crate) number: Option<usize>,
-    /// Whether to skip the slow tests.
-    pub(crate) is_brief: bool,
 }
 
 impl Run<'_> {
@@ -143,7 +141,7 @@ impl Runner {
     fn list(&self, program: PathBuf, tests: &Tests) -> Result<(PathBuf, Vec<String>), String> {
         let mut command = Command::new(&program);
         command.current_dir(&self.tree).arg("--list").args(tests.filter());
-        let listed = process::run(&mut command, &self.output(), BRIEF_LIMIT, |_| false)?;
+        let listed = process::run(&mut command, &self.output(), LIST_LIMIT, |_| false)?;
         let names = listed.output.lines().filter_map(|line| line.strip_suffix(": test"));
         Ok((program, names.map(str::to_owned).collect()))
     }
@@ -188,8 +186,7 @@ impl Runner {
     pub(crate) fn run(&self, layer: Layer, built: &Built, run: &Run<'_>) -> Verdict {
         let start = Instant::now();
         let program = |path, dir, seeds| {
-            let long = RUN_LIMIT + Duration::from_secs(seeds / SEEDS_PER_SECOND);
-            let limit = if run.is_brief { BRIEF_LIMIT } else { long };
+            let limit = RUN_LIMIT + Duration::from_secs(seeds / SEEDS_PER_SECOND);
             Program { path, dir, seeds, first_seed: None, number: run.number, start, limit }
         };
         match layer.work(run.seeds) {
@@ -223,7 +220,7 @@ impl Runner {
                     }
                 }
                 let known = run.known.map(|known| built.find(known)).unwrap_or_default();
-                self.tests(&tests, &programs, &known, run.is_brief)
+                self.tests(&tests, &programs, &known)
             }
         }
     }
@@ -249,7 +246,6 @@ impl Runner {
         tests: &Tests,
         programs: &[Program<'_>],
         known: &[(usize, &str)],
-        is_brief: bool,
     ) -> Verdict {
         let is_timed = ON_REAL_TIME.contains(&tests.package);
         let start = Instant::now();
@@ -263,7 +259,7 @@ impl Runner {
                 return seen;
             }
         }
-        for words in tests.passes(is_brief) {
+        for words in tests.passes() {
             for program in programs {
                 let seen = if is_timed {
                     self.execute_timed(program)

@@ -77,10 +77,6 @@ impl Scratch {
         fs::write(&path, mark).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    pub(crate) fn hash(&self) -> u64 {
-        self.hash
-    }
-
     fn mark(&self, built: u64) -> String {
         format!("{:x} {built:x}", self.hash)
     }

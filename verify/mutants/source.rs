@@ -157,7 +157,7 @@ pub(crate) fn splice<'a>(
 }
 
 /// Returns the package that `file` is product code of.
-pub(crate) fn package_of(file: &Path) -> Option<&str> {
+fn package_of(file: &Path) -> Option<&str> {
     let parts: Vec<&str> = file.to_str()?.strip_suffix(".rs")?.split('/').collect();
     if parts.iter().any(|part| EXCLUDED_MODULES.contains(part)) {
         return None;

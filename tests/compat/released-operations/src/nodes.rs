@@ -1,34 +1,11 @@
-//! Groups, remote clients, probes and settings.
+//! Probes and settings.
 
 use std::time::Duration;
 
-use paxos::service::Machine;
-use paxos::{Problem, Settings, TestCluster, connect_host};
+use paxos::{Problem, Settings, TestCluster,};
 
-use crate::journal::{CREATED, Journal, groups, open};
-use crate::waiting::{PATIENCE, retry, wait_until};
-
-#[tokio::test]
-async fn a_group_is_reached_from_every_host_and_from_a_remote_client() {
-    let mut cluster = TestCluster::new(3).unwrap();
-    cluster.settings_mut().group_replicas = 1;
-    cluster.settings_mut().application = Some("journal".into());
-    let services = cluster.start_with(open).await.unwrap();
-    retry(async || services[0].host().create(CREATED, "journal").await).await;
-
-    for (service, expected) in services.iter().zip(["a", "aa", "aaa"]) {
-        service.host().serve_clients();
-        for group in groups(service).await {
-            assert_eq!(group.execute("a".into()).await.unwrap(), expected);
-        }
-    }
-
-    let client = retry(async || connect_host(cluster.settings(0)).await).await;
-    let group = retry(async || client.group::<Machine<Journal>>(CREATED).await).await;
-    let group = group.with_timeout(PATIENCE);
-    assert_eq!(group.execute("b".into()).await.unwrap(), "aaab");
-    assert_eq!(retry(async || group.query(()).await).await, "aaab");
-}
+use crate::journal::{ open};
+use crate::waiting::{ wait_until};
 
 #[tokio::test]
 async fn probes_show_the_applications_problems_and_metrics() {

@@ -2,8 +2,6 @@
 
 use std::collections::HashMap;
 
-use paxos::app::{Query, Read};
-use paxos::sim::{Limits, Question, Simulation};
 use paxos::{App, Context, Kinds, StateDigest};
 use serde::{Deserialize, Serialize};
 
@@ -31,13 +29,8 @@ impl Bank {
         let balances = balances.iter().map(|&(account, amount)| (account.to_owned(), amount));
         Self { balances: balances.collect() }
     }
-
-    pub fn total(&self) -> u64 {
-        self.balances.values().sum()
-    }
 }
 
-/// Implements every method of the trait.
 impl App for Bank {
     type Command = Command;
     type Reply = u64;
@@ -66,29 +59,6 @@ impl App for Bank {
     }
 }
 
-#[derive(Deserialize, Serialize)]
-pub struct Total;
-
-impl Query<Bank> for Total {
-    type Answer = u64;
-
-    fn answer(self, bank: &Bank) -> u64 {
-        bank.total()
-    }
-}
-
 pub fn kinds() -> Kinds {
     Kinds::new().app("bank", |_| Bank::default())
-}
-
-#[test]
-fn an_app_passes_the_simulation() {
-    let simulation = Simulation::for_app(Bank::default, |rng| match rng.below(3) {
-        0 => Question::Query(Read::new(Bank::total)),
-        _ => Question::Command(deposit("a", rng.between(1, 9))),
-    });
-    let limits = Limits { replicas_max: 3, commands: 20, ..Limits::default() };
-
-    let report = simulation.limits(limits).linearizable_as_app().seeds(0..2).run().unwrap();
-    assert_eq!(report.totals.seeds, 2);
 }

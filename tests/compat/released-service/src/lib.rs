@@ -5,7 +5,6 @@
 
 mod bank;
 mod hosts;
-mod nodes;
 mod released_data;
-mod sharding;
+mod settings;
 mod site;

@@ -17,6 +17,8 @@ use tokio::task::spawn_blocking;
 use crate::store::{self, Store, io_error};
 
 const FILE: &str = "ledger.redb";
+/// Every this many slots a batch is fsynced, which shortens the replay after a crash.
+const SYNC_SLOTS: u64 = 4096;
 
 /// Adds an amount to an account, and returns the new balance.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -50,8 +52,6 @@ pub(crate) struct Ledger {
     store: Arc<Store>,
     applied: Slot,
     digest: u128,
-    /// Every this many slots a batch is fsynced, which shortens the replay after a crash.
-    pub(crate) sync_slots: u64,
 }
 
 impl Ledger {
@@ -62,7 +62,7 @@ impl Ledger {
         dir.require(&dir.join(FILE));
 
         let (applied, digest) = store.progress().map_err(io_error)?;
-        Ok(Self { dir: dir.clone(), store: Arc::new(store), applied, digest, sync_slots: 4096 })
+        Ok(Self { dir: dir.clone(), store: Arc::new(store), applied, digest })
     }
 
     /// Runs database work off the runtime's threads.
@@ -84,7 +84,7 @@ impl StateMachine for Ledger {
 
     async fn apply(&mut self, batch: Batch<Deposit>) -> Vec<u64> {
         let Batch { slot, commands, .. } = batch;
-        let is_durable = slot.number().is_multiple_of(self.sync_slots);
+        let is_durable = slot.number().is_multiple_of(SYNC_SLOTS);
         let written = self.run(move |store| store.deposit(slot, &commands, is_durable)).await;
 
         let (balances, digest) = self.dir.or_stop(written);

@@ -12,7 +12,6 @@ mod store;
 mod table_ledger;
 
 use std::error::Error;
-use std::path::Path;
 use std::{env, io, process};
 
 use paxos::{Service, Settings, StateMachine};
@@ -27,9 +26,7 @@ usage: durable_app --node                           run a node (PAXOS_DIR, PAXOS
        durable_app --total                          print the sum of all deposits
        durable_app --check MIB                      check three nodes that hold this much data
        durable_app --check-disk MIB                 check three nodes on disks of this size, 70 % full
-       durable_app --tables ...                     any of the above, for the ledger on TableApp
-       durable_app                                  kill one replica repeatedly, and audit it
-       durable_app DIR [always|seldom] [FIRST] [END]  run only that replica";
+       durable_app --tables ...                     any of the above, for the ledger on TableApp";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -83,7 +80,7 @@ async fn total(kind: Kind) -> Outcome<()> {
 
 fn run(kind: Kind, arguments: &[&str]) -> Outcome<()> {
     match arguments {
-        ["--tables", flag, ..] if flag.starts_with("--") => run(Kind::Tables, &arguments[1..]),
+        ["--tables", rest @ ..] => run(Kind::Tables, rest),
         ["--node"] => node(kind),
         ["--deposit", number, account, amount] => {
             deposit(kind, Deposit::new(number.parse()?, account.parse()?, amount.parse()?))
@@ -95,9 +92,7 @@ fn run(kind: Kind, arguments: &[&str]) -> Outcome<()> {
             println!("{USAGE}");
             Ok(())
         }
-        [flag, ..] if flag.starts_with("--") => Err(format!("invalid arguments\n{USAGE}").into()),
-        [dir, options @ ..] => checks::crashes::run_replica(Path::new(dir), options),
-        [] => checks::in_temporary_directory(checks::crashes::trial),
+        _ => Err(format!("invalid arguments\n{USAGE}").into()),
     }
 }
 

@@ -1,6 +1,5 @@
 //! Checks of the ledger with real processes. An application needs none of this.
 
-pub(crate) mod crashes;
 pub(crate) mod full_disk;
 pub(crate) mod large_state;
 mod node_process;

@@ -1,18 +1,17 @@
-//! Runs the conformance suite on every transport, and checks that it catches faulty ones.
+//! Runs the conformance suite on every transport.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Barrier};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use paxos::core::ids::Incarnation;
-use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
+use paxos::core::port::{Channel, Frame, Lane, Sent, Transport as _, TransportEvent};
 use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
 use paxos::sim::suite;
 use paxos::{
-    ClusterId, Format, GroupId, Member, Membership, MemoryFaults, MemoryNetwork, MemoryTransport,
+    ClusterId, Format, GroupId, Member, Membership, MemoryFaults, MemoryNetwork,
     ReplicaId,
 };
 use tokio::runtime::{Builder, Handle};
@@ -28,6 +27,14 @@ async fn memory_transport_passes_suite() {
     suite::lanes(async |replica| network.transport(replica)).await;
     let silence = |on| if on { network.isolate(TWO) } else { network.heal() };
     suite::half_open(async |replica| network.transport(replica), silence).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "a lane must preserve frame order")]
+async fn network_that_reorders_fails_the_check_of_lanes() {
+    let network = MemoryNetwork::new();
+    network.set_faults(MemoryFaults { reorder: 50, ..MemoryFaults::default() });
+    suite::lanes(async |replica| network.transport(replica)).await;
 }
 
 #[tokio::test]
@@ -147,85 +154,4 @@ async fn tcp_transport_passes_suite() {
 #[ignore = "slow"]
 async fn plain_tcp_transport_passes_suite() {
     sockets(Carrier::TcpPlain).await;
-}
-
-/// The bug injected into a transport.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Flaw {
-    AltersFrames,
-    TellsAnotherLife,
-    TakesFramesOfAnySize,
-    SendsToNobody,
-    OvertakesWithinALane,
-    NeverSaysFull,
-    SaysThatAnotherLaneHasRoom,
-}
-
-struct Flawed(MemoryTransport, Flaw);
-
-impl Transport for Flawed {
-    fn replica(&self) -> ReplicaId {
-        self.0.replica()
-    }
-
-    fn start(&mut self, incarnation: Incarnation) {
-        self.0.start(incarnation);
-    }
-
-    fn send(&mut self, to: ReplicaId, mut frame: Frame) -> Sent {
-        if self.1 == Flaw::AltersFrames {
-            frame.chunks.push(vec![0].into());
-        }
-        match (self.0.send(to, frame), self.1) {
-            (Sent::TooLarge, Flaw::TakesFramesOfAnySize)
-            | (Sent::Down, Flaw::SendsToNobody)
-            | (Sent::Full, Flaw::NeverSaysFull) => Sent::Queued,
-            (sent, _) => sent,
-        }
-    }
-
-    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
-        let event = self.0.poll_event(cx);
-        event.map(|event| match (event, self.1) {
-            (Some(TransportEvent::Up { peer, .. }), Flaw::TellsAnotherLife) => {
-                Some(TransportEvent::Up { peer, incarnation: Incarnation::new(99, 99) })
-            }
-            (Some(TransportEvent::Drained { peer, .. }), Flaw::SaysThatAnotherLaneHasRoom) => {
-                Some(TransportEvent::Drained { peer, lane: Lane::Bulk })
-            }
-            (event, _) => event,
-        })
-    }
-
-    fn counters(&self) -> TransportCounters {
-        self.0.counters()
-    }
-
-    fn frame_bytes_max(&self) -> usize {
-        self.0.frame_bytes_max()
-    }
-}
-
-/// The suite's panic message names the violated requirement.
-#[tokio::test(start_paused = true)]
-async fn suite_catches_each_faulty_transport() {
-    for (flaw, words) in [
-        (Flaw::AltersFrames, "a frame must arrive unaltered"),
-        (Flaw::TellsAnotherLife, "Up must name the peer and its incarnation"),
-        (Flaw::TakesFramesOfAnySize, "an oversized frame must be rejected"),
-        (Flaw::SendsToNobody, "sending before Up must return Down"),
-        (Flaw::OvertakesWithinALane, "a lane must preserve frame order"),
-        (Flaw::NeverSaysFull, "a lane to a slow reader must be bounded"),
-        (Flaw::SaysThatAnotherLaneHasRoom, "Drained must name the peer and lane"),
-    ] {
-        let network = MemoryNetwork::new();
-        let reorder = if flaw == Flaw::OvertakesWithinALane { 50 } else { 0 };
-        network.set_faults(MemoryFaults { reorder, ..MemoryFaults::default() });
-        let run = suite::lanes(async |replica| Flawed(network.transport(replica), flaw));
-        let panic = AssertUnwindSafe(run).catch_unwind().await.expect_err("the suite fails");
-        let said = panic.downcast_ref::<String>().cloned();
-        let said = said.or_else(|| panic.downcast_ref::<&str>().map(|said| (*said).to_owned()));
-        let said = said.unwrap();
-        assert!(said.contains(words), "{flaw:?}: {said}");
-    }
 }

@@ -87,6 +87,7 @@ pub(super) enum Quirk {
     CoalescesAllKeys,
     RefusesControlFrames,
     NeverDrained,
+    DrainsOtherLane,
     ControlWaits,
 }
 
@@ -344,6 +345,7 @@ impl BusTransport {
         }
         if was_full && quirk != Quirk::NeverDrained {
             let sender = stations.get_mut(&from)?;
+            let lane = if quirk == Quirk::DrainsOtherLane { Lane::Bulk } else { lane };
             sender.events.push_back(TransportEvent::Drained { peer: self.own.id, lane });
             sender.wake();
         }

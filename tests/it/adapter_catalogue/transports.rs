@@ -77,6 +77,7 @@ const RECOMMENDED: &[(Quirk, &str)] = &[
     (Quirk::CoalescesAllKeys, "same lane and key"),
     (Quirk::RefusesControlFrames, "drop its oldest"),
     (Quirk::NeverDrained, "Drained"),
+    (Quirk::DrainsOtherLane, "Drained must name the peer and lane"),
     (Quirk::ControlWaits, "must overtake"),
 ];
 

@@ -6,15 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::guard::{Guard, Resource};
-use crate::namespace::{self, Filter};
 
 /// The features available on this machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Capabilities {
-    /// Network namespaces, one for each replica.
-    pub(crate) namespaces: bool,
-    /// The packet filter that works inside the namespaces.
-    pub(crate) filter: Option<Filter>,
     /// Whether strace can inject system call results.
     pub(crate) strace: bool,
     /// Whether size-limited file systems can be mounted.
@@ -41,7 +36,6 @@ impl Capabilities {
         );
         let root = !rootless && output("id", &["-u"]).is_some_and(|id| id.trim() == "0");
         if root {
-            found.try_namespaces(guard)?;
             let place = dir.join("trial");
             std::fs::create_dir(&place).map_err(|error| format!("{}: {error}", place.display()))?;
             guard.announce(&Resource::Mount(place.clone()))?;
@@ -50,35 +44,9 @@ impl Capabilities {
                 succeeds("mount", &["-t", "tmpfs", "-o", "size=64k", "tmpfs", &place])
                     && succeeds("umount", &[&place]);
         }
-        found.say(
-            found.namespaces,
-            "run each replica in its own network namespace (needs ip and root)",
-        );
-        let filter = match found.filter {
-            Some(filter) => {
-                format!("partition and drop packets in the kernel (with {filter:?})")
-            }
-            None => {
-                "partition and drop packets in the kernel (needs nft or iptables, and root)".into()
-            }
-        };
-        found.say(found.filter.is_some(), &filter);
         found.say(found.small_disks, "fill a disk (needs root, for a small tmpfs)");
         found.say(false, "cut power (kill -9 keeps the page cache; the simulator covers this)");
         Ok(found)
-    }
-
-    fn try_namespaces(&mut self, guard: &Guard) -> Result<(), String> {
-        let name = format!("{}{}-trial", crate::guard::DIR_PREFIX, std::process::id());
-        guard.announce(&Resource::Namespace(name.clone()))?;
-        self.namespaces = succeeds("ip", &["netns", "add", &name]);
-        if self.namespaces {
-            self.filter = [Filter::Nft, Filter::Iptables]
-                .into_iter()
-                .find(|filter| namespace::prepare_filter(*filter, &name).is_ok());
-            succeeds("ip", &["netns", "delete", &name]);
-        }
-        Ok(())
     }
 
     fn say(&mut self, can: bool, what: &str) {
@@ -91,12 +59,12 @@ impl Capabilities {
 pub(crate) const STRACE: [&str; 6] = ["-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null"];
 
 /// Runs a command and returns whether it succeeded.
-pub(crate) fn succeeds(program: &str, arguments: &[&str]) -> bool {
+fn succeeds(program: &str, arguments: &[&str]) -> bool {
     output(program, arguments).is_some()
 }
 
 /// Returns a command's output if it succeeds.
-pub(crate) fn output(program: &str, arguments: &[&str]) -> Option<String> {
+fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     let output =
         command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;

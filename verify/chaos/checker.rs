@@ -1,7 +1,6 @@
 //! Checks a history for linearizability.
 //!
-//! Targeted checks name common anomalies. An independent, complete search then looks for a
-//! linearization of each key.
+//! A complete search looks for a linearization of each key.
 //!
 //! # Invariants
 //!
@@ -9,7 +8,7 @@
 //! - A write with an unknown outcome may or may not be observed.
 //! - A search that exhausts its budget counts as a violation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use paxos_core::sim::linear::{Budget, Failure, History, Specification, check};
 
@@ -49,9 +48,6 @@ pub(crate) fn judge(history: &[Operation]) -> Findings {
         findings.largest = findings.largest.max(operations.len());
         let mut found = Vec::new();
         found.extend(check_reply_types(&operations));
-        found.extend(check_origins(&operations));
-        found.extend(check_list(&operations));
-        found.extend(check_counter(&operations));
         match linearize(&operations) {
             Ok(()) => {}
             Err(Failure::Violation(witness)) => found.push(witness.to_string()),
@@ -92,92 +88,6 @@ fn check_reply_types(operations: &[&Operation]) -> Option<String> {
         (_, Outcome::Done | Outcome::Value(_) | Outcome::Integer(_)) => true,
     })?;
     Some(format!("wrong reply type: {odd}"))
-}
-
-/// Returns the written values that an operation observed.
-fn seen(operation: &Operation) -> Vec<&str> {
-    match &operation.outcome {
-        Outcome::Value(Some(text)) if text.contains(';') => text.split_inclusive(';').collect(),
-        Outcome::Value(Some(text)) if text.starts_with('c') => vec![text],
-        Outcome::Value(_)
-        | Outcome::Done
-        | Outcome::Integer(_)
-        | Outcome::Rejected(_)
-        | Outcome::Unknown => Vec::new(),
-    }
-}
-
-/// Checks that every observed value comes from an earlier write that was not rejected.
-fn check_origins(operations: &[&Operation]) -> Option<String> {
-    let mut writers = BTreeMap::new();
-    for operation in operations {
-        if let Some(value) = operation.call.value() {
-            writers.insert(value, *operation);
-        }
-    }
-    for reader in operations {
-        for value in seen(reader) {
-            let Some(writer) = writers.get(value) else {
-                return Some(format!("{value} was never written: {reader}"));
-            };
-            if matches!(writer.outcome, Outcome::Rejected(_)) {
-                return Some(format!("a rejected write was observed: {writer}, by {reader}"));
-            }
-            if writer.start > reader.end {
-                return Some(format!("a future write was observed: {writer}, by {reader}"));
-            }
-        }
-    }
-    None
-}
-
-/// Checks that each acknowledged append is in every later read, and that none appears twice.
-fn check_list(operations: &[&Operation]) -> Option<String> {
-    let is_part = |call: &Call| matches!(call, Call::Append(_));
-    if !operations.iter().any(|operation| is_part(&operation.call)) {
-        return None;
-    }
-    let readings = operations.iter().filter(|operation| {
-        operation.call == Call::Get && matches!(operation.outcome, Outcome::Value(_))
-    });
-    for reading in readings {
-        let parts = seen(reading);
-        let distinct: BTreeSet<_> = parts.iter().collect();
-        if distinct.len() != parts.len() {
-            return Some(format!("a write was applied twice: {reading}"));
-        }
-        let missing = operations.iter().find(|writer| {
-            let value = writer.call.value().unwrap_or_default();
-            let acknowledged = is_part(&writer.call) && writer.succeeded();
-            acknowledged && writer.end < reading.start && !distinct.contains(&value)
-        });
-        if let Some(missing) = missing {
-            return Some(format!("an acknowledged write is missing: {missing}, from {reading}"));
-        }
-    }
-    None
-}
-
-/// Checks that increments return distinct values that respect real-time order.
-fn check_counter(operations: &[&Operation]) -> Option<String> {
-    let mut told: Vec<(i64, &Operation)> = operations
-        .iter()
-        .filter_map(|operation| match (&operation.call, &operation.outcome) {
-            (Call::Increment, Outcome::Integer(number)) => Some((*number, *operation)),
-            _ => None,
-        })
-        .collect();
-    told.sort_by_key(|(number, _)| *number);
-    for pair in told.windows(2) {
-        let ((low, first), (high, second)) = (pair[0], pair[1]);
-        if low == high {
-            return Some(format!("two increments returned {low}: {first}, and {second}"));
-        }
-        if second.end < first.start {
-            return Some(format!("a counter went back: {second}, then {first}"));
-        }
-    }
-    None
 }
 
 /// The sequential specification of one key.

@@ -16,15 +16,12 @@ use std::time::Duration;
 use testkit::proxy::Proxy;
 use testkit::{Servers, retry_within};
 
-use crate::capabilities::{Capabilities, STRACE};
+use crate::capabilities::STRACE;
 use crate::info::Info;
 use crate::layout::{Layout, NodePaths, SmallDisk};
-use crate::namespace;
 
 /// The timeout of an `INFO` request.
 const INFO_TIMEOUT: Duration = Duration::from_millis(500);
-/// Attempts before a replica counts as unresponsive.
-const INFO_TRIES: u32 = 10;
 /// The end of the output of a replica that could not start on a full disk.
 const NO_SPACE: &str = "No space left on device (os error 28)";
 /// The amount of output shown for a replica that exited.
@@ -70,15 +67,12 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     servers: Servers,
     pub(crate) proxy: Proxy,
-    capabilities: Capabilities,
     small_disk: Option<SmallDisk>,
-    /// Packets that the kernel's filter dropped.
-    pub(crate) filtered: u64,
 }
 
 impl Cluster {
     /// Creates the cluster without starting any replica.
-    pub(crate) fn new(layout: Layout, kv: &Path, capabilities: &Capabilities) -> Self {
+    pub(crate) fn new(layout: Layout, kv: &Path) -> Self {
         let nodes: Vec<_> =
             layout.homes.into_iter().map(|home| Node { home, running: None }).collect();
         Self {
@@ -87,9 +81,7 @@ impl Cluster {
             servers: Servers::new(0..nodes.len()),
             nodes,
             proxy: layout.proxy,
-            capabilities: capabilities.clone(),
             small_disk: layout.small_disk,
-            filtered: 0,
         }
     }
 
@@ -107,9 +99,6 @@ impl Cluster {
             return Ok(());
         }
         let mut words: Vec<String> = Vec::new();
-        if let Some(space) = &node.home.space {
-            words.extend(["ip", "netns", "exec", &space.name].map(str::to_owned));
-        }
         if let Some(Injection { rule, .. }) = &injection {
             let call = rule.split(':').next().unwrap_or_default();
             words.push("strace".into());
@@ -122,8 +111,7 @@ impl Cluster {
         let failed = |error: io::Error| format!("cannot start replica {}: {error}", at + 1);
         let mut command = testkit::command(&words[0]);
         command.args(&words[1..]).envs(std::env::var_os("KV_LOG").map(|level| ("KV_LOG", level)));
-        // The clients of a replica in a namespace do not come from its loopback interface.
-        command.env("PAXOS_SECRET", &self.secret).env("PROTECTED_MODE", "no");
+        command.env("PAXOS_SECRET", &self.secret);
         self.servers.start_logged(at, &mut command, &node.home.output).map_err(failed)?;
         node.running = Some(Running { injection, paused: false, disk_full });
         Ok(())
@@ -154,24 +142,10 @@ impl Cluster {
         self.servers.try_signal(at, signal)
     }
 
-    /// Makes the kernel drop `permille` of the packets in one direction.
-    pub(crate) fn filter(&mut self, from: usize, to: usize, permille: u64) -> Result<(), String> {
-        let (Some(filter), Some(space)) = (self.capabilities.filter, &self.nodes[from].home.space)
-        else {
-            return Ok(());
-        };
-        let ports = [self.nodes[to].home.front.port()];
-        namespace::drop_packets(filter, &space.name, &ports, permille)
-    }
-
     /// Ends every fault, and restarts the replicas that are stopped or run under strace.
     pub(crate) fn heal(&mut self) -> Result<(), String> {
         self.proxy.heal();
         for at in 0..self.nodes.len() {
-            let node = &self.nodes[at];
-            if let (Some(filter), Some(space)) = (self.capabilities.filter, &node.home.space) {
-                self.filtered += namespace::clear(filter, &space.name)?;
-            }
             let running = self.nodes[at].running.as_ref();
             if running.is_some_and(|running| running.injection.is_some()) {
                 self.kill(at);
@@ -208,19 +182,6 @@ impl Cluster {
             info.as_ref().and_then(|info| info.line("role")) == Some("leader")
         };
         infos.iter().position(leads)
-    }
-
-    /// Returns the total number of campaigns that the replicas report.
-    pub(crate) fn campaigns(&self) -> Result<u64, String> {
-        let count = |(at, node): (usize, &Node)| {
-            let asked = || Info::fetch("stats", node.home.clients, INFO_TIMEOUT);
-            let told = |info: Info| info.line("campaigns")?.parse::<u64>().ok();
-            let mut tries = (0..INFO_TRIES).filter_map(|_| asked().and_then(told));
-            tries
-                .next()
-                .ok_or_else(|| format!("replica {} does not report its campaign count", at + 1))
-        };
-        self.nodes.iter().enumerate().map(count).sum()
     }
 
     /// Waits until all replicas report the same applied slot and state hash.

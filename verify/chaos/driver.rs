@@ -213,11 +213,6 @@ impl Driver<'_> {
                     cluster.proxy.change(*edge, |rule| *rule = rule.and(*worse));
                 }
             }
-            Step::Filter(edges, permille) => {
-                for (from, to) in edges {
-                    cluster.filter(*from, *to, *permille)?;
-                }
-            }
             Step::Kill(nodes) => {
                 self.run.kills += nodes.len() as u64;
                 for node in nodes {

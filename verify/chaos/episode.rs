@@ -9,11 +9,10 @@
 use std::time::Duration;
 
 use testkit::Rng;
-use testkit::proxy::{Rule, edges};
+use testkit::proxy::{Edge, Rule, edges};
 
 use crate::cluster::Injection;
 use crate::fault::{Class, Fault};
-use crate::preset::Edge;
 use crate::shape::{Shape, cuts};
 
 /// The range of a process pause, in milliseconds.
@@ -28,8 +27,6 @@ pub(crate) enum Step {
     Restore(Vec<Edge>),
     /// Adds packet faults to these links.
     Worsen(Vec<Edge>, Rule),
-    /// Makes the kernel drop this many packets per thousand.
-    Filter(Vec<Edge>, u64),
     Kill(Vec<usize>),
     Start(usize, Option<Injection>),
     Pause(usize),
@@ -125,12 +122,6 @@ impl Planner<'_, '_> {
                 let reorder = self.rng.within(50, 400);
                 self.worsen(focus, Rule { reorder, ..Rule::default() });
             }
-            Fault::FilterCut => self.filter_cut(focus),
-            Fault::FilterLoss => {
-                let permille = self.rng.within(50, 300);
-                let edges = self.some_edges(focus);
-                self.steps.push((0, Step::Filter(edges, permille)));
-            }
             Fault::SyncError => {
                 let when = self.call_number();
                 self.inject(focus, format!("fdatasync:error=EIO:when={when}"), true);
@@ -220,20 +211,6 @@ impl Planner<'_, '_> {
                 at += self.rng.within(200, 1_500);
             }
         }
-    }
-
-    fn filter_cut(&mut self, focus: usize) {
-        let shapes = [
-            Shape::Isolate,
-            Shape::Split,
-            Shape::Bridge,
-            Shape::QuorumLoss,
-            Shape::Chain,
-            Shape::OneWay,
-        ];
-        let shape = self.rng.pick(&shapes);
-        let cuts = cuts(shape, self.input.nodes, focus, self.rng);
-        self.steps.push((0, Step::Filter(cuts, 1000)));
     }
 
     fn swizzle(&mut self) {

@@ -19,10 +19,6 @@ pub(crate) enum Fault {
     Delay,
     Duplicate,
     Reorder,
-    /// A partition of any shape, by the kernel's packet filter.
-    FilterCut,
-    /// Random loss by the kernel's packet filter.
-    FilterLoss,
     /// One fsync fails.
     SyncError,
     /// Fsyncs report success without doing anything. No power loss is simulated.
@@ -49,7 +45,7 @@ pub(crate) enum Class {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::Kill,
         Self::KillMany,
         Self::Pause,
@@ -64,8 +60,6 @@ impl Fault {
         Self::Delay,
         Self::Duplicate,
         Self::Reorder,
-        Self::FilterCut,
-        Self::FilterLoss,
         Self::SyncError,
         Self::SyncLie,
         Self::SyncSlow,
@@ -90,8 +84,6 @@ impl Fault {
             Self::Delay => "delay",
             Self::Duplicate => "duplicate",
             Self::Reorder => "reorder",
-            Self::FilterCut => "filter-cut",
-            Self::FilterLoss => "filter-loss",
             Self::SyncError => "sync-error",
             Self::SyncLie => "sync-lie",
             Self::SyncSlow => "sync-slow",
@@ -104,8 +96,8 @@ impl Fault {
     pub(crate) fn class(self) -> Class {
         match self {
             Self::Kill | Self::KillMany | Self::Pause => Class::Process,
-            Self::Partition(_) | Self::Swizzle | Self::FilterCut => Class::Partition,
-            Self::Loss | Self::Delay | Self::Duplicate | Self::Reorder | Self::FilterLoss => {
+            Self::Partition(_) | Self::Swizzle => Class::Partition,
+            Self::Loss | Self::Delay | Self::Duplicate | Self::Reorder => {
                 Class::Quality
             }
             Self::SyncError
@@ -120,7 +112,6 @@ impl Fault {
     /// Returns whether this machine supports the fault.
     pub(crate) fn is_possible(self, capabilities: &Capabilities) -> bool {
         match self {
-            Self::FilterCut | Self::FilterLoss => capabilities.filter.is_some(),
             Self::SyncError
             | Self::SyncLie
             | Self::SyncSlow

@@ -32,7 +32,6 @@ pub(crate) enum Resource {
     /// Every process that serves a directory below this one.
     Servers(PathBuf),
     Mount(PathBuf),
-    Namespace(String),
     Directory(PathBuf),
     /// Cancels the removal of a directory.
     Kept(PathBuf),
@@ -83,7 +82,6 @@ impl Resource {
         match self {
             Self::Servers(path) => format!("servers {}", path.display()),
             Self::Mount(path) => format!("mount {}", path.display()),
-            Self::Namespace(name) => format!("namespace {name}"),
             Self::Directory(path) => format!("directory {}", path.display()),
             Self::Kept(path) => format!("kept {}", path.display()),
         }
@@ -94,7 +92,6 @@ impl Resource {
         Some(match kind {
             "servers" => Self::Servers(rest.into()),
             "mount" => Self::Mount(rest.into()),
-            "namespace" => Self::Namespace(rest.to_owned()),
             "directory" => Self::Directory(rest.into()),
             "kept" => Self::Kept(rest.into()),
             _ => return None,
@@ -125,8 +122,6 @@ fn remove(resource: &Resource) {
     match resource {
         Resource::Servers(dir) => kill_servers(dir),
         Resource::Mount(path) => quietly(Command::new("umount").arg("--lazy").arg(path)),
-        // Deleting the namespace also deletes both ends of its veth pair.
-        Resource::Namespace(name) => quietly(Command::new("ip").args(["netns", "delete", name])),
         Resource::Directory(path) => {
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
             if name.is_some_and(|name| name.starts_with(DIR_PREFIX)) && !holds_a_mount(path) {

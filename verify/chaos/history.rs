@@ -55,24 +55,7 @@ pub(crate) struct Operation {
     pub(crate) outcome: Outcome,
 }
 
-impl Operation {
-    /// Returns whether the operation was definitely executed.
-    pub(crate) fn succeeded(&self) -> bool {
-        !matches!(self.outcome, Outcome::Rejected(_) | Outcome::Unknown)
-    }
-}
-
 impl Call {
-    /// Returns the value that the call writes.
-    pub(crate) fn value(&self) -> Option<&str> {
-        match self {
-            Self::Set(value) | Self::SetAbsent(value) | Self::Swap(value) | Self::Append(value) => {
-                Some(value)
-            }
-            Self::Get | Self::Take | Self::Increment => None,
-        }
-    }
-
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, value) = match text.split_once(' ') {
             Some((name, value)) => (name, Some(value.to_owned())),

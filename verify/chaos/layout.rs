@@ -1,4 +1,4 @@
-//! Prepares the replicas' directories, addresses, namespaces and small file system.
+//! Prepares the replicas' directories, addresses and small file system.
 //!
 //! Each replica reaches every peer through the proxy. Resources are announced to the guard before
 //! they are created.
@@ -13,7 +13,6 @@ use testkit::{PEER_PORT_OFFSET, free_ports};
 
 use crate::capabilities::{Capabilities, must};
 use crate::guard::{Guard, Resource};
-use crate::namespace::{self, Netns};
 
 /// The file that fills the small file system.
 const BALLAST: &str = "ballast";
@@ -40,9 +39,6 @@ pub(crate) struct NodePaths {
     /// The file that receives the replica's output.
     pub(crate) output: PathBuf,
     pub(crate) clients: SocketAddr,
-    /// The proxy's address at which peers dial this replica.
-    pub(crate) front: SocketAddr,
-    pub(crate) space: Option<Netns>,
 }
 
 /// A cluster that is prepared but not started.
@@ -69,20 +65,11 @@ pub(crate) fn lay_out(
 ) -> Result<Layout, String> {
     let dir = plan.dir.join("c");
     guard.announce(&Resource::Servers(dir.clone()))?;
-    let mut spaces = Vec::new();
-    for place in 0..plan.nodes {
-        let space = capabilities.namespaces.then(|| namespace::make(place, guard)).transpose()?;
-        if let (Some(filter), Some(space)) = (capabilities.filter, &space) {
-            namespace::prepare_filter(filter, &space.name)?;
-        }
-        spaces.push(space);
-    }
     let failed = |error: io::Error| format!("cannot bind: {error}");
     let addresses: Vec<_> =
-        (0..plan.nodes).map(|place| addresses(place, spaces[place].as_ref())).collect();
+        (0..plan.nodes).map(addresses).collect();
     let listens: Vec<_> = addresses.iter().map(|(_, listen)| *listen).collect();
-    let side = spaces[0].as_ref().map_or_else(|| loopback(100), |space| space.outside);
-    let (proxy, fronts) = Proxy::start(&listens, side, plan.seed).map_err(failed)?;
+    let (proxy, fronts) = Proxy::start(&listens, loopback(100), plan.seed).map_err(failed)?;
 
     if let Some(lease) = plan.lease {
         let place = dir.display().to_string();
@@ -91,22 +78,20 @@ pub(crate) fn lay_out(
     }
 
     let mut homes = Vec::new();
-    for (place, space) in spaces.into_iter().enumerate() {
+    for (place, own) in addresses.into_iter().enumerate() {
         let home = dir.join((place + 1).to_string());
         // `kv run` has no setting for leases.
         let arguments = if plan.lease.is_some() {
-            rewrite(&home.join("config.toml"), addresses[place], &fronts)?;
+            rewrite(&home.join("config.toml"), own, &fronts)?;
             vec!["serve".into(), home.display().to_string()]
         } else {
-            run_arguments(&home, addresses[place], &fronts)
+            run_arguments(&home, own, &fronts)
         };
         homes.push(NodePaths {
             dir: home,
             arguments,
             output: plan.dir.join(format!("node-{}.log", place + 1)),
-            clients: addresses[place].0,
-            front: fronts[place],
-            space,
+            clients: own.0,
         });
     }
     let small_disk = capabilities
@@ -175,17 +160,15 @@ impl SmallDisk {
     }
 }
 
-/// Returns a replica's client and peer addresses. In a namespace, fixed ports are always free.
-pub(crate) fn addresses(place: usize, space: Option<&Netns>) -> (SocketAddr, SocketAddr) {
-    let (ip, port) = match space {
-        Some(space) => (space.inside, 7001),
-        None => (loopback(place), free_ports(1)),
-    };
+/// Returns a replica's client and peer addresses.
+fn addresses(place: usize) -> (SocketAddr, SocketAddr) {
+    let ip = loopback(place);
+    let port = free_ports(1);
     ((ip, port).into(), (ip, port + PEER_PORT_OFFSET).into())
 }
 
 /// Returns a loopback address derived from the pid, or 127.0.0.1 if the system has no others.
-pub(crate) fn loopback(place: usize) -> IpAddr {
+fn loopback(place: usize) -> IpAddr {
     let id = std::process::id();
     let own = Ipv4Addr::new(127, (id % 250) as u8 + 2, (id / 250 % 250) as u8, place as u8 + 1);
     let there = TcpListener::bind((own, 0)).is_ok();

@@ -8,7 +8,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -48,8 +48,6 @@ const KINDS: [char; 3] = ['r', 'n', 'l'];
 pub(crate) struct Shared {
     pub(crate) begun: Instant,
     stop: AtomicBool,
-    /// Each request holds this for reading, and a pause for writing.
-    requests: RwLock<()>,
     /// Whether faults are active.
     pub(crate) stressed: AtomicBool,
     /// Whether large values are written, so that disks fill up.
@@ -62,15 +60,6 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Waits for the open requests, and holds back further ones until the guard is dropped.
-    pub(crate) fn pause(&self) -> RwLockWriteGuard<'_, ()> {
-        self.requests.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn begin_request(&self) -> RwLockReadGuard<'_, ()> {
-        self.requests.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Nanoseconds since the run began.
     pub(crate) fn now(&self) -> u64 {
         self.begun.elapsed().as_nanos() as u64
@@ -90,7 +79,6 @@ impl Load {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             stop: AtomicBool::new(false),
-            requests: RwLock::new(()),
             stressed: AtomicBool::new(false),
             bulky: AtomicBool::new(false),
             succeeded: AtomicU64::new(0),
@@ -171,11 +159,9 @@ impl Worker {
                 continue;
             };
             let (place, key, call) = self.choose();
-            let request = self.shared.begin_request();
             let start = self.shared.now();
             let (outcome, usable) = ask(&mut client, &key, &call);
             let end = self.shared.now();
-            drop(request);
             let rejected = matches!(outcome, Outcome::Rejected(_));
             self.count(&outcome, place);
             let asked = node as u16 + 1;

@@ -2,9 +2,6 @@
 //!
 //! ```text
 //! cargo run --release -p paxos-chaos --example chaos -- --minutes 10 --nodes 5
-//! cargo run --release -p paxos-chaos --example chaos -- --preset chained
-//! cargo run --release -p paxos-chaos --example chaos -- --minutes 10 --groups 100
-//! cargo run --release -p paxos-chaos --example chaos -- --minutes 20 --operator hosts
 //! cargo run --release -p paxos-chaos --example chaos -- --check FILE
 //! ```
 //!
@@ -17,20 +14,14 @@ mod capabilities;
 mod checker;
 mod cli;
 mod cluster;
-mod downtime;
 mod driver;
 mod episode;
 mod fault;
-mod groups;
 mod guard;
 mod history;
 mod info;
 mod layout;
 mod load;
-mod namespace;
-mod operator;
-mod preset;
-mod programs;
 mod report;
 mod shape;
 #[cfg(test)]
@@ -57,7 +48,6 @@ use crate::fault::Fault;
 use crate::guard::{Guard, Resource};
 use crate::history::Operation;
 use crate::layout::{Plan, lay_out};
-use crate::programs::Program;
 
 const EXIT_VIOLATION: u8 = 1;
 const EXIT_USAGE: u8 = 2;
@@ -80,10 +70,6 @@ fn main() -> ExitCode {
             Err(error) => fail(&error),
         };
     }
-    if std::env::args().nth(1).as_deref() == Some(groups::server::ARGUMENT) {
-        let served = groups::server::run(&std::env::args().skip(2).collect::<Vec<_>>());
-        return served.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS);
-    }
     match cli::parse(std::env::args()) {
         Ok(Invocation::Help(text)) => {
             say(text.trim_end());
@@ -91,17 +77,7 @@ fn main() -> ExitCode {
         }
         Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| fail(&error)),
         Ok(Invocation::Run(options)) => {
-            let seed = seed_of(&options);
-            let ran = match (options.groups, options.operator) {
-                (Some(count), _) => in_directory(&options, |dir, guard, interrupted| {
-                    groups::run(&options, (count, seed), (dir, guard), interrupted)
-                }),
-                (None, Some(target)) => in_directory(&options, |dir, guard, interrupted| {
-                    operator::run(&options, target, seed, dir, guard, interrupted)
-                }),
-                (None, None) => run(&options, seed),
-            };
-            ran.unwrap_or_else(|error| fail(&error))
+            run(&options, seed_of(&options)).unwrap_or_else(|error| fail(&error))
         }
         Err(error) => {
             fail(&error);
@@ -143,25 +119,31 @@ fn seed_of(options: &Options) -> u64 {
     options.seed.unwrap_or(u64::from(since.subsec_nanos()) << 20 ^ since.as_secs())
 }
 
-/// Calls `run` with a new directory, which is kept if the run fails.
-fn in_directory(
-    options: &Options,
-    run: impl FnOnce(&Path, &Guard, &AtomicBool) -> Result<ExitCode, String>,
-) -> Result<ExitCode, String> {
-    let interrupted = on_interrupt()?;
-    let guard = Guard::start()?;
-    let dir = directory(&guard)?;
-    let code = run(&dir, &guard, &interrupted);
-    let has_failed = code.is_err() || code == Ok(ExitCode::from(EXIT_VIOLATION));
-    if options.keep || has_failed && !interrupted.load(Ordering::Relaxed) {
-        guard.announce(&Resource::Kept(dir.clone()))?;
-        say(format_args!("kept: {}", dir.display()));
+/// Returns the `kv` that the options name, or else the one beside this program. Cargo builds it first.
+fn find_kv(options: &Options) -> Result<PathBuf, String> {
+    if let Some(kv) = &options.kv {
+        return Ok(kv.clone());
     }
-    code
+
+    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+    let examples = own.parent().expect("a program is in a directory");
+    if std::env::var_os("CARGO").is_some() {
+        let mut build = testkit::cargo_build(examples.parent().unwrap_or(examples));
+        let status = build.args(["--example", "kv"]).status();
+        if !status.map_err(|error| format!("cannot run cargo: {error}"))?.success() {
+            return Err("kv does not build".into());
+        }
+    }
+
+    let kv = examples.join("kv");
+    if !kv.exists() {
+        return Err(format!("{} is missing: build it, or give --kv PATH", kv.display()));
+    }
+    Ok(kv)
 }
 
 fn run(options: &Options, seed: u64) -> Result<ExitCode, String> {
-    let kv = Program::Kv.find(options)?;
+    let kv = find_kv(options)?;
     let interrupted = on_interrupt()?;
     let guard = Guard::start()?;
     let dir = directory(&guard)?;
@@ -190,11 +172,7 @@ fn run(options: &Options, seed: u64) -> Result<ExitCode, String> {
     );
     let (nodes, lease) = (options.nodes, options.lease.as_deref());
     let plan = Plan { kv: &kv, dir: &dir, nodes, lease, seed, small_disk };
-    let mut cluster = Cluster::new(lay_out(&plan, &capabilities, &guard)?, &kv, &capabilities);
-    if !options.presets.is_empty() {
-        let held = downtime::run(&mut cluster, &options.presets, seed, &interrupted)?;
-        return Ok(if held { ExitCode::SUCCESS } else { ExitCode::from(EXIT_VIOLATION) });
-    }
+    let mut cluster = Cluster::new(lay_out(&plan, &capabilities, &guard)?, &kv);
     let config =
         RunConfig { menu: &menu, duration: options.duration, seed, interrupted: &interrupted };
     let run = driver::run(&mut cluster, &config);

@@ -42,7 +42,7 @@ pub(crate) fn text(run: &Run, findings: &Findings, cluster: &Cluster) -> String 
     let mut successes: Vec<_> = run
         .history
         .iter()
-        .filter(|operation| operation.succeeded())
+        .filter(|operation| !matches!(operation.outcome, Outcome::Rejected(_) | Outcome::Unknown))
         .map(|operation| operation.end)
         .filter(|end| *end <= run.healed)
         .collect();
@@ -72,7 +72,7 @@ pub(crate) fn text(run: &Run, findings: &Findings, cluster: &Cluster) -> String 
         text,
         "an episode may combine several faults\n\
          packets: {} forwarded, {} cut, {} lost, {} duplicated, {} reordered, {} delayed, {} \
-         overflowed; {} dropped by the kernel\n\
+         overflowed\n\
          {} kill -9, {} pauses ({} of the leader), {} exits after a failed write or fsync, {} \
          disks reported full\n\
          operations that succeeded during faults: {}",
@@ -83,7 +83,6 @@ pub(crate) fn text(run: &Run, findings: &Findings, cluster: &Cluster) -> String 
         tally.reordered,
         tally.delayed,
         tally.overflowed,
-        cluster.filtered,
         run.kills,
         run.pauses,
         run.leader_pauses,

@@ -1,7 +1,7 @@
 //! The shapes of random partitions, taken from the literature on partial partitions.
 
-use crate::preset::Edge;
 use testkit::Rng;
+use testkit::proxy::Edge;
 
 /// The topology of a partition.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

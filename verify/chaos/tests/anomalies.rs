@@ -176,12 +176,11 @@ fn lost_or_duplicated_append_is_reported() {
         append(20, "c1.2;", 10),
         operation((30, 40), 1001, "l0.0", Call::Get, value("c1.1;")),
     ];
-    assert_rejected(&history, "an acknowledged write is missing");
     assert_rejected(&history, "not linearizable");
     history[2].outcome = value("c1.1;c1.2;");
     assert!(judge(&history).violations.is_empty());
     history[2].outcome = value("c1.1;c1.2;c1.2;");
-    assert_rejected(&history, "a write was applied twice");
+    assert_rejected(&history, "not linearizable");
 }
 
 #[test]
@@ -191,11 +190,11 @@ fn observing_a_rejected_write_is_a_violation() {
         operation((10, 20), 1, "r0.0", Call::Set("c1.1".into()), refused.clone()),
         operation((30, 40), 2, "r0.0", Call::Get, value("c1.1")),
     ];
-    assert_rejected(&history, "a rejected write was observed");
+    assert_rejected(&history, "not linearizable");
     history[0].outcome = Outcome::Unknown;
     assert!(judge(&history).violations.is_empty());
     history[1].outcome = value("c9.9");
-    assert_rejected(&history, "c9.9 was never written");
+    assert_rejected(&history, "not linearizable");
 
     let history = vec![
         operation((10, 20), 1, "n1.0", Call::Increment, refused),
@@ -209,8 +208,8 @@ fn repeated_or_decreasing_counter_is_a_violation() {
     let increment = |at: u64, number| {
         operation((at, at + 5), 1, "n1.0", Call::Increment, Outcome::Integer(number))
     };
-    assert_rejected(&[increment(10, 1), increment(20, 1)], "two increments returned 1");
-    assert_rejected(&[increment(10, 2), increment(20, 1)], "a counter went back");
+    assert_rejected(&[increment(10, 1), increment(20, 1)], "not linearizable");
+    assert_rejected(&[increment(10, 2), increment(20, 1)], "not linearizable");
     assert!(judge(&[increment(10, 1), increment(20, 2)]).violations.is_empty());
 }
 

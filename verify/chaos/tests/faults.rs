@@ -3,13 +3,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use paxos::core::sim::Preset;
 use testkit::Rng;
+use testkit::proxy::Edge;
 
 use crate::episode::{DrawInput, Episode, Step, draw};
 use crate::fault::{self, Fault};
-use crate::preset::Edge;
-use crate::preset::{self, OnProcesses};
 use crate::shape::{Shape, cuts};
 
 /// Returns the replicas that `node` reaches in both directions.
@@ -43,36 +41,6 @@ fn every_case(shape: Shape, check: impl Fn(usize, usize, &[Edge])) {
             }
         }
     }
-}
-
-#[test]
-fn every_preset_cuts_links_and_leaves_a_possible_leader() {
-    for nodes in [3, 5] {
-        let row: Vec<usize> = (0..nodes).rev().collect();
-        for preset in Preset::ALL.into_iter().filter(|preset| preset.fits(nodes)) {
-            let cut = preset.edges(&row);
-            let name = &preset.to_string();
-            assert!(!cut.is_empty(), "{name}");
-            let leads = |node| neighbours(nodes, &cut, node).len() + 1 > nodes / 2;
-            assert!((0..nodes).any(leads), "{name} of {nodes}: {cut:?}");
-            assert_eq!(leads(row[0]), !preset.deposes(), "{name} of {nodes}: {cut:?}");
-            assert_eq!(preset::parse(name), Ok(vec![preset]));
-        }
-    }
-    // The row lists the leader first and the targeted follower second.
-    assert_eq!(Preset::ToFollower.edges(&[2, 0, 1]), [(2, 0)]);
-    assert_eq!(Preset::FromFollower.edges(&[2, 0, 1]), [(0, 2)]);
-    assert_eq!(Preset::LeaderMute.edges(&[2, 0, 1]), [(2, 0), (2, 1)]);
-    let howard = Preset::Howard.edges(&[0, 1, 2, 3, 4]);
-    assert_eq!(neighbours(5, &howard, 0), [1]);
-    assert_eq!(neighbours(5, &howard, 4), [2]);
-    assert_eq!(neighbours(5, &howard, 3), [1, 2]);
-    let hub = Preset::QuorumLoss.edges(&[0, 1, 2, 3, 4]);
-    assert_eq!((neighbours(5, &hub, 1).len(), neighbours(5, &hub, 0)), (4, vec![1]));
-    let row = Preset::Row.edges(&[0, 1, 2, 3, 4]);
-    assert_eq!((neighbours(5, &row, 0), neighbours(5, &row, 2)), (vec![1], vec![1, 3]));
-    assert_eq!(preset::parse("all").map(|all| all.len()), Ok(14));
-    assert!(preset::parse("netsplit").is_err());
 }
 
 #[test]
@@ -187,7 +155,6 @@ fn steps_are_within_bounds() {
                 Step::Cut(_)
                 | Step::Restore(_)
                 | Step::Worsen(..)
-                | Step::Filter(..)
                 | Step::Start(..)
                 | Step::Resume(_)
                 | Step::Fill => {}

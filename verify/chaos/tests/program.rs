@@ -50,10 +50,6 @@ fn usage_errors_print_one_line_and_exit_with_2() {
         &["--minutes"],
         &["--nodes", "4", "--smoke"],
         &["--faults", "flood", "--smoke"],
-        &["--preset", "netsplit"],
-        &["--preset", "howard"],
-        &["--smoke", "--actions", "wipe"],
-        &["--smoke", "--operator", "nodes", "--actions", "shrink"],
         &["--frobnicate"],
         &[],
     ] {

@@ -17,7 +17,7 @@ use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::Consistency;
 
-/// Begins the reason why a node has not decoded a query.
+/// Marks a [`Failure::Unread`] on the wire, whose released format has only a text.
 const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
@@ -89,14 +89,15 @@ impl<A> Read<A> {
     /// Returns the read to send next, if `answer` is a refusal that another form of it may avoid.
     pub(crate) fn revised<Q: Query<A>>(&self, answer: &Answer) -> Option<Self> {
         let Source::Remote(ByteString(bytes)) = &self.0 else { return None };
-        let revised = query::revise::<Q>(bytes, answer.encoded.as_ref().err()?)?;
+        let Err(Failure::Unread(objection)) = &answer.encoded else { return None };
+        let revised = query::revise::<Q>(bytes, objection)?;
         Some(Self(Source::Remote(ByteString(revised))))
     }
 
     pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
         match &self.0 {
             Source::Local(read) => read.run(state),
-            Source::Remote(query) => Answer::new(queries.answer(state, &query.0)),
+            Source::Remote(query) => Answer::of(queries.answer(state, &query.0)),
         }
     }
 
@@ -147,28 +148,59 @@ impl<'de, A> Deserialize<'de> for Read<A> {
     }
 }
 
+/// The reason why a read has no value.
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
+#[serde(from = "String", into = "String")]
+enum Failure {
+    /// The node cannot decode the query, which a later release may.
+    Unread(String),
+    Other(String),
+}
+
+impl From<CodecError> for Failure {
+    fn from(error: CodecError) -> Self {
+        Self::Other(error.0)
+    }
+}
+
+impl From<String> for Failure {
+    fn from(sent: String) -> Self {
+        let unread = sent.strip_prefix(UNREAD_QUERY).map(str::to_owned);
+        unread.map_or(Self::Other(sent), Self::Unread)
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Unread(why) => format!("{UNREAD_QUERY}{why}"),
+            Failure::Other(why) => why,
+        }
+    }
+}
+
 /// The result of a [`Read`]: an encoded value, or the reason why there is none.
 ///
 /// Two results of [`Read::new`] are equal if their values have the same [`digest`](super::digest).
 #[derive(Clone, Deserialize, Serialize)]
 pub struct Answer {
-    encoded: Result<ByteString, String>,
+    encoded: Result<ByteString, Failure>,
     #[serde(skip)]
     digest: Option<u128>,
 }
 
 impl Answer {
     pub(crate) fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
-        Self { encoded: encoded.map(ByteString).map_err(|error| error.0), digest: None }
+        Self::of(encoded.map_err(Failure::from))
+    }
+
+    fn of(encoded: Result<Vec<u8>, Failure>) -> Self {
+        Self { encoded: encoded.map(ByteString), digest: None }
     }
 
     pub(crate) fn into_value<T: DeserializeOwned>(self) -> Result<T, ClientError> {
-        // A node of an earlier release sends only serde's message.
-        if let Err(why) = &self.encoded
-            && let Some(what) =
-                why.strip_prefix(UNREAD_QUERY).or(why.contains("unknown variant").then_some(why))
-        {
-            let incompatibility = Incompatibility { what: what.to_owned(), members: Vec::new() };
+        if let Err(Failure::Unread(what)) = self.encoded {
+            let incompatibility = Incompatibility { what, members: Vec::new() };
             return Err(ClientError::Rejected(Rejection::Unsupported(Box::new(incompatibility))));
         }
         self.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
@@ -176,7 +208,7 @@ impl Answer {
 
     /// Decodes the value. Fails if the read failed, or if its result is not a `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
-        let bytes = self.encoded.as_ref().map_err(|why| CodecError(why.clone()))?;
+        let bytes = self.encoded.as_ref().map_err(|why| CodecError(why.clone().into()))?;
         cbor::decode(&bytes.0, DEFAULT_NESTING_MAX)
     }
 }
@@ -196,7 +228,7 @@ impl fmt::Debug for Answer {
     }
 }
 
-type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Vec<u8>, CodecError>;
+type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Vec<u8>, Failure>;
 
 /// The [`Query`] type that a node answers. It can be set while the node runs.
 pub(crate) struct QueryHandler<A>(Arc<Shared<A>>);
@@ -231,8 +263,8 @@ impl<A> QueryHandler<A> {
     pub(crate) fn set<Q: Query<A>>(&self) {
         let handler: Handler<A> = |state, query, warnings| {
             let query = query::decode::<Q>(query, warnings);
-            let query = query.map_err(|error| CodecError(format!("{UNREAD_QUERY}{error}")))?;
-            cbor::encode(&query.answer(state))
+            let query = query.map_err(|error| Failure::Unread(error.to_string()))?;
+            Ok(cbor::encode(&query.answer(state))?)
         };
         let type_name = type_name::<Q>();
 
@@ -246,14 +278,14 @@ impl<A> QueryHandler<A> {
         }
     }
 
-    fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
+    fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, Failure> {
         let served = self.0.served.read();
         let handler = served.as_ref().map(|served| served.handler);
         drop(served);
 
         let unset = "this node answers no remote queries; give it a `paxos::app::Query` type with \
                      `serve_queries` or, for a created group, `Kinds::queries`";
-        handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query, &self.0.warnings)
+        handler.ok_or_else(|| Failure::Other(unset.to_owned()))?(state, query, &self.0.warnings)
     }
 }
 

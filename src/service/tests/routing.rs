@@ -338,7 +338,7 @@ fn internal_groups_wrong_types_and_excessive_sizes_are_refused() {
         assert_fails(sum.query(Total(CALL_BYTES_MAX)).await, "between hosts");
         assert_fails(
             connection.attempt(group(1), command(0xff), PATIENCE, None, &Timeline::default()).await,
-            "the codec refused",
+            "data was refused",
         );
         assert_eq!(sum.execute(1).await, Ok(2));
 

@@ -94,7 +94,7 @@ pub enum Rejection {
     Stopped,
     /// The request, or a row that it would write to tables, could not be encoded or decoded, or the row
     /// would repeat a key of a unique index. Holds the reason.
-    #[error("{}: {}", describe_refusal(.0), .0)]
+    #[error("the request's data was refused: {0}")]
     Codec(String),
     /// The code of a `TableApp` has panicked in this command on a majority of the voters, which have
     /// undone it. Holds the place and the message.
@@ -685,11 +685,4 @@ fn levels(members: &[(ReplicaId, Option<Level>)]) -> String {
         };
         text
     })
-}
-
-/// Tells a duplicate from the other reasons of [`Rejection::Codec`], which released programs match for both.
-fn describe_refusal(reason: &str) -> &'static str {
-    let is_duplicate =
-        reason.starts_with("in the table ") && reason.contains(": another row has the key ");
-    if is_duplicate { "the command changed nothing" } else { "the codec refused the request" }
 }

@@ -29,8 +29,9 @@ enum Reached {
 const STEPS: [Reached; 5] =
     [Reached::Announced, Reached::PartOfLog, Reached::Log, Reached::Record, Reached::Renamed];
 
-/// Answers as the empty node 2 would, and never creates its replica.
-fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinHandle<()>) {
+/// Answers as the empty node 2 would, and never creates its replica. Releases before 0.1.8 send no
+/// `paths`.
+pub(super) fn announce(site: &Site, key: &Identity, paths: Option<Box<[String]>>) -> (ControlEndpoint, tokio::task::JoinHandle<()>) {
     let credentials = ClusterCredentials::from_secret(site.secret.expose(), key).unwrap();
     let options = network::options(&site.settings(2));
     let (endpoint, mut listener) =
@@ -47,7 +48,7 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
         standing,
         profile: Some(Profile {
             names: Names::of(&site.settings(2)),
-            paths: Some(Box::default()),
+            paths,
             ..Profile::default()
         }),
     };
@@ -98,7 +99,7 @@ async fn resumes_after(reached: Reached, joins: bool) {
     };
     let directory = Directory::lock(&site.dir(2)).unwrap();
     let key = directory.pending_key().unwrap();
-    let (endpoint, answering) = announce(&site, &key);
+    let (endpoint, answering) = announce(&site, &key, Some(Box::default()));
     let added = async || {
         let leader = usize::from(others[0].leader()?.number()) - 1;
         if joins {

@@ -25,6 +25,7 @@ mod missed_secret;
 #[cfg(feature = "tables")]
 mod needed_member_tests;
 mod orders;
+mod outdated_peers;
 mod power_loss;
 mod replays;
 mod returns;

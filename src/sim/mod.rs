@@ -96,7 +96,7 @@ pub use self::simulation::{Failure, Report, Simulation};
 pub use self::tables::TablesInMemory;
 #[cfg(feature = "service")]
 #[doc(hidden)]
-pub use self::{cluster::operator::connection::ask_node, script::run_script};
+pub use self::{cluster::operator::connection::ask_node, script::run_script, script::simulate};
 use crate::types::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;

@@ -11,8 +11,7 @@ use paxos::core::port::{Channel, Frame, Lane, Sent, Transport as _, TransportEve
 use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
 use paxos::sim::suite;
 use paxos::{
-    ClusterId, Format, GroupId, Member, Membership, MemoryFaults, MemoryNetwork,
-    ReplicaId,
+    ClusterId, Format, GroupId, Member, Membership, MemoryFaults, MemoryNetwork, ReplicaId,
 };
 use tokio::runtime::{Builder, Handle};
 

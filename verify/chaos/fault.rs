@@ -97,9 +97,7 @@ impl Fault {
         match self {
             Self::Kill | Self::KillMany | Self::Pause => Class::Process,
             Self::Partition(_) | Self::Swizzle => Class::Partition,
-            Self::Loss | Self::Delay | Self::Duplicate | Self::Reorder => {
-                Class::Quality
-            }
+            Self::Loss | Self::Delay | Self::Duplicate | Self::Reorder => Class::Quality,
             Self::SyncError
             | Self::SyncLie
             | Self::SyncSlow

@@ -66,8 +66,7 @@ pub(crate) fn lay_out(
     let dir = plan.dir.join("c");
     guard.announce(&Resource::Servers(dir.clone()))?;
     let failed = |error: io::Error| format!("cannot bind: {error}");
-    let addresses: Vec<_> =
-        (0..plan.nodes).map(addresses).collect();
+    let addresses: Vec<_> = (0..plan.nodes).map(addresses).collect();
     let listens: Vec<_> = addresses.iter().map(|(_, listen)| *listen).collect();
     let (proxy, fronts) = Proxy::start(&listens, loopback(100), plan.seed).map_err(failed)?;
 

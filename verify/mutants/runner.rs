@@ -241,12 +241,7 @@ impl Runner {
         }
     }
 
-    fn tests(
-        &self,
-        tests: &Tests,
-        programs: &[Program<'_>],
-        known: &[(usize, &str)],
-    ) -> Verdict {
+    fn tests(&self, tests: &Tests, programs: &[Program<'_>], known: &[(usize, &str)]) -> Verdict {
         let is_timed = ON_REAL_TIME.contains(&tests.package);
         let start = Instant::now();
         for (program, name) in known {

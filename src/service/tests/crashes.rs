@@ -31,7 +31,11 @@ const STEPS: [Reached; 5] =
 
 /// Answers as the empty node 2 would, and never creates its replica. Releases before 0.1.8 send no
 /// `paths`.
-pub(super) fn announce(site: &Site, key: &Identity, paths: Option<Box<[String]>>) -> (ControlEndpoint, tokio::task::JoinHandle<()>) {
+pub(super) fn announce(
+    site: &Site,
+    key: &Identity,
+    paths: Option<Box<[String]>>,
+) -> (ControlEndpoint, tokio::task::JoinHandle<()>) {
     let credentials = ClusterCredentials::from_secret(site.secret.expose(), key).unwrap();
     let options = network::options(&site.settings(2));
     let (endpoint, mut listener) =
@@ -46,11 +50,7 @@ pub(super) fn announce(site: &Site, key: &Identity, paths: Option<Box<[String]>>
         codec: "cbor".into(),
         is_host: false,
         standing,
-        profile: Some(Profile {
-            names: Names::of(&site.settings(2)),
-            paths,
-            ..Profile::default()
-        }),
+        profile: Some(Profile { names: Names::of(&site.settings(2)), paths, ..Profile::default() }),
     };
 
     let answering = tokio::spawn(async move {

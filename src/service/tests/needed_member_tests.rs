@@ -8,10 +8,10 @@ use futures::poll;
 use paxos_core::ids::GroupId;
 use paxos_core::membership::Change;
 use paxos_env::fs;
+use scratch_space::copy_files;
 use testkit::until_within;
 
 use super::support::groups::create;
-use super::support::simulation::copy_files;
 use super::*;
 use crate::operations::backup::state_files::{OWNER, replica_dir};
 use crate::service::membership::voters::make_change;

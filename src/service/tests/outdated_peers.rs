@@ -17,7 +17,8 @@ fn founders_wait_until_an_outdated_peer_is_upgraded() {
         let (endpoint, answering) = announce(&site, &Identity::generate().unwrap(), None);
         let founders = [site.open(0).await, site.open(1).await];
         for founder in &founders {
-            waits_because(founder, &format!("{} {OUTDATED}; {UPGRADE_STEPS}", site.addresses[2])).await;
+            waits_because(founder, &format!("{} {OUTDATED}; {UPGRADE_STEPS}", site.addresses[2]))
+                .await;
         }
 
         answering.abort();

@@ -2,11 +2,11 @@
 
 use futures::future::join_all;
 use paxos_env::fs;
+use scratch_space::{Scratch, copy_files};
 
 use super::audits::{alarm, confirmed, one_answer, read, shared, until};
 use super::disputes::keep_state;
 use super::support::groups::{Counter, add, create, group, settled, sum_of};
-use super::support::simulation::{Scratch, copy_files};
 use super::*;
 use crate::service::{Kinds, Opener, ServiceError, TestCluster};
 use crate::types::error::{ClientError, Rejection};

@@ -2,9 +2,6 @@
 
 mod latency;
 pub(crate) mod remote_link;
-#[expect(dead_code, reason = "shared with the tests of the service layer")]
-#[path = "../../../src/service/tests/support/simulation.rs"]
-mod simulation;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,18 +9,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use paxos as library;
 use paxos::core::snapshot::ImageHasher;
+pub(crate) use paxos::sim::simulate;
 use paxos::storage::MemoryStorage;
 use paxos::{
     Batch, Bytes, Client, ClientError, ClusterId, Config, Format, GroupId, Membership,
     MemoryNetwork, Node, NodeOptions, Rejection, ReplicaId, Slot, SnapshotError, SnapshotStream,
     StartError, StateDigest, StateMachine, async_trait,
 };
+pub(crate) use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
 
 use self::latency::WithLatency;
-pub(crate) use self::simulation::{Scratch, simulate};
 
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use paxos::operations::backup::Backup;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 
-use crate::support::groups::Counter;
+use crate::support::counters::Counter;
 use crate::support::hosts;
 use crate::support::operator::Operator;
 

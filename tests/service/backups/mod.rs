@@ -4,7 +4,6 @@ mod destinations;
 mod exports;
 mod faults;
 mod history;
-mod lost_voters;
 mod numbers;
 mod restores;
 mod schedule;

@@ -2,14 +2,14 @@
 
 use paxos::operations::backup::{Backup, Progress};
 use paxos::service::Survivors;
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, Tables, Transaction};
 use paxos::types::cluster::Slot;
 use paxos::types::error::StreamEnd;
 use paxos::{App, AppNode, Context, TableApp, TestCluster};
 use paxos_env::fs;
+use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
-
-use crate::support::simulation::{Scratch, simulate};
 
 /// Answers each command with its slot and the next id.
 #[derive(Default, Deserialize, Serialize)]

@@ -12,7 +12,7 @@ use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};
 use testkit::eventually;
 use tokio::sync::Semaphore;
 
-use crate::support::groups::Counter;
+use crate::support::counters::Counter;
 use crate::support::hosts::{create, start};
 use crate::support::operator::Operator;
 

@@ -13,8 +13,7 @@ use testkit::eventually;
 
 use super::destinations::upload;
 use super::faults::{bucket, open};
-use crate::support::counters::Release;
-use crate::support::groups::Counter;
+use crate::support::counters::{Counter, Release};
 use crate::support::hosts;
 use crate::support::operator::Operator;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos::app::{Query, Replicated};
 use paxos::service::AppType;
+use paxos::sim::simulate;
 use paxos::sim::spend;
 use paxos::tables::Tables;
 use paxos::{
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::support::chores::{
     Chore, ChoreTables, Chores, default_cluster, start_chore_tables, start_chores,
 };
-use crate::support::simulation::simulate;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);

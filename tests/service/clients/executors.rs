@@ -16,8 +16,7 @@ use paxos::{
 use testkit::{PATIENCE, wait_for};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::support::counters::{Total, patient_cluster, sparse_hosts};
-use crate::support::groups::Counter;
+use crate::support::counters::{Counter, Total, patient_cluster, sparse_hosts};
 
 const GROUP: GroupId = GroupId::new(1);
 const STRANGER: ReplicaId = ReplicaId::new(9);

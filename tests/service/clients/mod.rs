@@ -2,7 +2,6 @@
 
 mod deadlines;
 mod executors;
-mod handles;
 mod own_log;
 mod queries;
 mod request_events;

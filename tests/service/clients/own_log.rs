@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures::FutureExt as _;
+use paxos::sim::simulate;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use crate::support::chores::{Chore, default_cluster, start_chores};
-use crate::support::simulation::simulate;
 
 /// Counts the program's events.
 #[derive(Clone, Default)]

@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use paxos::app::{Query, Read};
+use paxos::sim::simulate;
 use paxos::{ClientError, GroupId, Kinds, Opener, Rejection, SessionToken};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually, until_within};
 
-use crate::support::counters::{next, patient_cluster, start_counters};
-use crate::support::groups::Counter;
-use crate::support::simulation::simulate;
+use crate::support::counters::{Counter, next, patient_cluster, start_counters};
 
 #[derive(Deserialize, Serialize)]
 struct Plus {

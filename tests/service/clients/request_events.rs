@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use paxos::sim::simulate;
 use paxos::types::request::{RequestNumber, SessionRequest};
 use paxos::{AppNode, Consistency, Group, SessionToken, Slot};
 use tokio::join;
@@ -17,7 +18,6 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::deadlines::{APP_GROUP, start_hosts, without_replica};
 use crate::support::chores::{Chore, Chores, default_cluster, start_chore_tables, start_chores};
-use crate::support::simulation::simulate;
 
 const MILLI: Duration = Duration::from_millis(1);
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use paxos::sim::simulate;
 use paxos::{ClientError, GroupId, Rejection, SessionToken, TokenError};
 use testkit::eventually;
 
-use crate::support::counters::{Total, next, patient_cluster, sparse_hosts, start_counters};
-use crate::support::groups::Counter;
+use crate::support::counters::{
+    Counter, Total, next, patient_cluster, sparse_hosts, start_counters,
+};
 use crate::support::operator::Operator;
-use crate::support::simulation::simulate;
 
 fn refused(error: TokenError) -> Result<u64, ClientError> {
     Err(ClientError::Rejected(Rejection::Token(error)))

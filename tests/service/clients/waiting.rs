@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
+use paxos::sim::simulate;
 use paxos::{App, ClientError, Context, GroupId, Rejection};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::{sleep, timeout};
 
-use crate::support::counters::{Total, next, patient_cluster, sparse_hosts, start_counters};
-use crate::support::groups::Counter;
-use crate::support::simulation::simulate;
+use crate::support::counters::{
+    Counter, Total, next, patient_cluster, sparse_hosts, start_counters,
+};
 
 #[test]
 fn changes_skip_repeats_and_continue_through_cancellation_and_an_election() {

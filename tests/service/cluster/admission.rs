@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use paxos::service::AppType;
+use paxos::sim::simulate;
 use paxos::{
     App, AppNode, Batch, ClientError, Context, Opener, Rejection, Service, StateMachine,
     TestCluster,
@@ -13,7 +14,6 @@ use tokio::join;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::support::chores::{Chore, Chores, default_cluster, start_chore_tables, start_chores};
-use crate::support::simulation::simulate;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,8 +1,9 @@
 //! The size of a call's future. A caller that boxes or spawns one of over a kilobyte gets a slow path of
 //! glibc's allocator.
 
+use paxos::sim::simulate;
+
 use crate::support::chores::{Chore, default_cluster, start_chores};
-use crate::support::simulation::simulate;
 
 #[test]
 fn future_of_a_call_leaves_room_for_its_callers_state() {

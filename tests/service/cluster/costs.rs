@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use paxos::sim::simulate;
 use paxos::sim::{Question, Simulation};
 use tokio::join;
 use tokio::time::{Instant, sleep};
@@ -10,7 +11,6 @@ use tokio::time::{Instant, sleep};
 use crate::support::chores::{
     Bulk, Chore, Chores, default_cluster, done, start_chore_tables, start_chores,
 };
-use crate::support::simulation::simulate;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -10,14 +10,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::core::membership::KeyPin;
 use paxos::core::port::{ClientConnector, ClientLink, ClientListener, Connecting};
+use paxos::sim::simulate;
 use paxos::{
     Batch, ClientError, Opener, Rejection, RemoteClient, RemoteOptions, ReplicaId, ServeOptions,
     Service, Settings, StateMachine, TestCluster,
 };
 use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::support::simulation::simulate;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 

@@ -2,7 +2,7 @@
 
 use paxos::service::{TestCluster, connect};
 
-use crate::support::nodes::{Words, count, say};
+use crate::support::counters::Counter;
 
 #[tokio::test]
 async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {
@@ -10,16 +10,16 @@ async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {
     // Longer than the cluster waits for its nodes.
     cluster.settings_mut().config.election_timeout *= 200;
     cluster.settings_mut().node.request_timeout *= 200;
-    let nodes = cluster.start(Words::default).await.unwrap();
-    assert_eq!(say(&nodes[1], "a").await, 1);
+    let nodes = cluster.start(Counter::default).await.unwrap();
+    assert_eq!(nodes[1].execute(1).await, Ok(1));
 
-    let client = connect::<Words>(cluster.settings(0)).await.unwrap();
-    assert_eq!(client.execute("a".to_owned()).await, Ok(2));
+    let client = connect::<Counter>(cluster.settings(0)).await.unwrap();
+    assert_eq!(client.execute(1).await, Ok(2));
 
     cluster.stop(2).await;
     assert!(!nodes[2].health().is_live());
-    let restarted = cluster.restart(2, Words::default()).await.unwrap();
-    assert_eq!(count(&restarted, "a").await, 2);
+    let restarted = cluster.restart(2, Counter::default()).await.unwrap();
+    assert_eq!(restarted.read(|sum| sum.0).await, Ok(2));
 
     let dir = cluster.dir(0);
     assert!(dir.exists());
@@ -31,9 +31,9 @@ async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {
 async fn cluster_of_one_restarts_and_an_empty_one_is_refused() {
     let cluster = TestCluster::new(1).unwrap();
     for expected in [1, 2] {
-        let nodes = cluster.start(Words::default).await.unwrap();
-        assert_eq!(say(&nodes[0], "a").await, expected);
+        let nodes = cluster.start(Counter::default).await.unwrap();
+        assert_eq!(nodes[0].execute(1).await, Ok(expected));
     }
 
-    assert!(TestCluster::new(0).unwrap().start(Words::default).await.is_err());
+    assert!(TestCluster::new(0).unwrap().start(Counter::default).await.is_err());
 }

@@ -1,6 +1,4 @@
 //! What the groups of a host share.
 
-mod calls;
 #[cfg(target_os = "linux")]
 mod footprint;
-mod gossip;

@@ -1,5 +1,4 @@
 //! Tasks and timers that run on the leader.
 
-mod handovers;
 mod tasks;
 mod timers;

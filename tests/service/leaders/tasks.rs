@@ -1,12 +1,11 @@
 //! Leaders' tasks that panic.
 
+use paxos::sim::simulate;
 use testkit::{PATIENCE, eventually};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::support::counters::patient_cluster;
-use crate::support::groups::Counter;
-use crate::support::simulation::simulate;
+use crate::support::counters::{Counter, patient_cluster};
 
 struct PanicOnDrop;
 

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use paxos::sim::simulate;
 use paxos::{App, AppNode, Context, GroupId, Kinds, Opener, Service, TestCluster};
 use serde::{Deserialize, Serialize};
 use testkit::eventually;
 use tokio::time::sleep;
-
-use crate::support::simulation::simulate;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Alarm {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use paxos::service::{Machine, Opener};
+use paxos::sim::simulate;
 use paxos::{
     Batch, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError, SnapshotStream,
     StateDigest, StateDir, StateFiles, StateMachine, TestCluster, async_trait,
@@ -24,7 +25,6 @@ use tokio::time::timeout;
 
 use self::damage::{SumFiles, check_sectors};
 use crate::support::operator::Operator;
-use crate::support::simulation::simulate;
 
 const MAIN: GroupId = GroupId::new(0);
 const CREATED: GroupId = GroupId::new(1);

@@ -3,31 +3,14 @@
 use std::path::Path;
 
 use futures::future::try_join_all;
-use paxos::{
-    App, Context, GroupId, Kinds, Secret, ServiceError, Settings, StopReason, TestCluster,
-};
-use serde::{Deserialize, Serialize};
+use paxos::{GroupId, Kinds, Secret, ServiceError, Settings, StopReason, TestCluster};
 use serde_json::{Value, json};
 use testkit::{PATIENCE, eventually};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::support::groups::Counter;
+use crate::support::counters::{Counter, Release};
 use crate::support::hosts::{create, start};
-
-/// The release that refuses the command on which [`Counter`] panics.
-#[derive(Default, Deserialize, Serialize)]
-struct Fixed(u64);
-
-impl App for Fixed {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
-        self.0 = self.0.checked_add(amount).unwrap_or(self.0);
-        self.0
-    }
-}
 
 /// Returns the commands that `paxosctl log show` prints, or its error.
 async fn show(dir: &Path, options: &str) -> Result<Value, String> {
@@ -54,7 +37,7 @@ async fn nodes_serve_again_with_a_release_that_handles_the_command() {
     assert_eq!(show(&dir, &format!("--slot {}", slot.number())).await, Ok(json!([2, u64::MAX, 1])));
     assert!(show(&dir, "--slot 99999").await.unwrap_err().contains("is not in the log"));
 
-    for node in cluster.start(Fixed::default).await.unwrap() {
+    for node in cluster.start(|| Release::<0>(0)).await.unwrap() {
         assert_eq!(eventually("a read", async || node.read(|sum| sum.0).await.ok()).await, 8);
     }
 }
@@ -82,9 +65,9 @@ async fn group_serves_again_with_a_release_that_handles_the_command() {
     assert!(show(&dir, "--group 8 --slot 1").await.unwrap_err().contains("no replica"));
 
     let open = |settings| {
-        paxos::Opener::new(settings).kinds(Kinds::new().app("counter", |_| Fixed(0))).host()
+        paxos::Opener::new(settings).kinds(Kinds::new().app("counter", |_| Release::<0>(0))).host()
     };
     let hosts = try_join_all(settings.into_iter().map(open)).await.unwrap();
-    let read = async || hosts[0].app::<Fixed>(id).await.ok()?.read(|sum| sum.0).await.ok();
+    let read = async || hosts[0].app::<Release<0>>(id).await.ok()?.read(|sum| sum.0).await.ok();
     assert_eq!(eventually("a read", read).await, before);
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::{PATIENCE, eventually};
 use tokio::sync::Semaphore;
 
-use crate::support::groups::Counter;
+use crate::support::counters::Counter;
 use crate::support::hosts::{create, settings, start};
 use crate::support::operator::Operator;
 
@@ -198,4 +198,25 @@ async fn can_stop_waits_for_another_voter_to_apply_even_while_all_are_ready() {
     };
     join(join_all(queries), check).await;
     operator.prints("health --can-stop 1", "can be stopped now: yes").await;
+}
+
+#[tokio::test]
+async fn paxosctl_says_that_the_log_is_in_a_storage_adapter() {
+    let scratch = tempfile::tempdir().unwrap();
+    let settings = settings(scratch.path(), 1, 1).remove(0);
+    let options = settings.wal.clone();
+    let settings = settings.storage_adapter(move |dir, format| {
+        paxos::storage::Wal::open_or_format(dir.join("log"), format, options.clone())
+    });
+    let node = paxos::open(settings, Counter(0)).await.unwrap();
+    node.ready().await.unwrap();
+    node.shutdown().await.unwrap();
+
+    let operator = Operator(scratch.path());
+    for line in
+        ["recover 1", "recover 1/replica/storage", "log inspect 1", "export 1 file", "dump 1"]
+    {
+        operator.refuses(line, "keeps its log in a storage adapter").await;
+    }
+    operator.refuses("recover .", "never formatted").await;
 }

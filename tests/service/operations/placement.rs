@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use paxos::{GroupId, HostService, Kinds, ReplicaId, Settings};
 use testkit::{PATIENCE, eventually, eventually_within};
 
-use crate::support::groups::Counter;
+use crate::support::counters::Counter;
 use crate::support::hosts::{settings, start};
 use crate::support::operator::Operator;
 

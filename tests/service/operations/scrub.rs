@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use paxos::sim::simulate;
 use paxos::{GroupId, Kinds, Opener, Service, StateMachine, TestCluster};
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually};
 use tokio::time::{Instant, sleep};
 
-use crate::support::groups::Counter;
-use crate::support::simulation::simulate;
+use crate::support::counters::Counter;
 
 const FOUND: &str = "paxos_damage_found_total";
 pub(super) const REPAIRED: &str = "paxos_damage_repaired_total";

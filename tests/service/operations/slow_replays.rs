@@ -11,11 +11,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
+use paxos::sim::simulate;
 use paxos::{
     App, AppNode, Context, GroupId, Kinds, Opener, RequestNumber, ServiceError, SessionRequest,
     Slot, StreamEnd, TestCluster,
 };
 use paxos_env::fs;
+use scratch_space::{Scratch, copy_files};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -24,7 +26,6 @@ use crate::support::chores::{
     start_chores,
 };
 use crate::support::hosts;
-use crate::support::simulation::{Scratch, copy_files, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Together they take 20 s.

@@ -10,7 +10,19 @@ use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use super::groups::Counter;
+/// The sum of all commands. Panics if it overflows.
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Counter(pub(crate) u64);
+
+impl App for Counter {
+    type Command = u64;
+    type Reply = u64;
+
+    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
+        self.0 = self.0.checked_add(amount).expect("the counter overflows");
+        self.0
+    }
+}
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Total;
@@ -63,7 +75,7 @@ pub(crate) async fn next(changes: &mut Changes<u64>) -> Result<u64, ClientError>
     timeout(PATIENCE, changes.next()).await.expect("a change")
 }
 
-/// A sum in a release that supports the given level.
+/// A later release of [`Counter`], which supports the given level and ignores an overflow.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Release<const LEVEL: u32>(pub(crate) u64);
 
@@ -72,7 +84,7 @@ impl<const LEVEL: u32> App for Release<LEVEL> {
     type Reply = ();
 
     fn apply(&mut self, _: &Context, amount: u64) {
-        self.0 += amount;
+        self.0 = self.0.checked_add(amount).unwrap_or(self.0);
     }
 
     fn level(&self) -> u32 {

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use paxos::{GroupId, HostService, Kinds, Secret, Settings};
 use testkit::{eventually, free_ports};
 
-use super::groups::Counter;
+use super::counters::Counter;
 
 /// Returns settings for `count` hosts in `dir/1` and up, of which the first `founders` are the peers.
 pub(crate) fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
@@ -32,6 +32,10 @@ pub(crate) async fn start(settings: &[Settings]) -> Vec<HostService> {
     let are_ready = async || hosts.iter().all(|host| host.health().is_ready()).then_some(());
     eventually("the hosts", are_ready).await;
     hosts
+}
+
+pub(crate) async fn create_empty(host: &HostService, group: GroupId, kind: &str) {
+    eventually("a group", async || host.create(group, kind).await.ok()).await;
 }
 
 /// Creates groups, and writes to each.

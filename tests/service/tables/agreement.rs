@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use paxos::sim::simulate;
 use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction};
 use paxos::{Context, ServiceError, TestCluster};
 use paxos_env::fs;
@@ -10,7 +11,6 @@ use testkit::eventually;
 use tokio::time::{Instant, sleep};
 
 use super::replays::kill;
-use crate::support::simulation::simulate;
 
 const NAMES: Table<u64, String> = Table::new("names");
 const FOLDED: Index<String, u64, String> =

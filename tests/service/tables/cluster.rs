@@ -1,6 +1,5 @@
 //! Tables in whole clusters: clients, groups, upgrades, repairs, backups and the move from an app.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::app::Query;
 use paxos::operations::backup::Backup;
+use paxos::sim::simulate;
 use paxos::tables::{
     Amount, AnyTable, AppState, Table, TableApp, Tables, Transaction, View, open_tables,
 };
@@ -19,14 +19,14 @@ use paxos::{
 use paxos_core::quorum::QuorumRule;
 use paxos_env::fs::{self, File};
 use rust_decimal::Decimal;
+use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::map::{FILE, apply};
-use crate::support::nodes::Words;
-use crate::support::simulation::{Scratch, simulate};
+use crate::support::counters::Counter;
 
 pub(super) const COUNTS: Table<String, Count> = Table::new("counts");
 /// Its keys are stored as text.
@@ -86,10 +86,10 @@ impl TableApp for Tally {
         times
     }
 
-    #[expect(clippy::iter_over_hash_type, reason = "the order of insertions does not matter")]
     fn import(tx: &mut Transaction, state: AppState) -> io::Result<()> {
-        for (word, times) in state.decode::<HashMap<String, u64>>()? {
-            tx.insert(COUNTS, &word, &Count { times });
+        let Counter(total) = state.decode()?;
+        for word in 0..50 {
+            tx.insert(COUNTS, &word.to_string(), &Count { times: total / 50 });
         }
         Ok(())
     }
@@ -433,11 +433,8 @@ fn damaged_voter_gets_a_copy_from_members_that_it_never_knew() {
 fn app_moves_to_tables_through_a_backup() {
     simulate(async {
         let cluster = cluster();
-        let apps = cluster.start(Words::default).await.unwrap();
-        apps[0]
-            .execute_all((0..100).map(|number| (number % 50).to_string()).collect())
-            .await
-            .unwrap();
+        let apps = cluster.start(Counter::default).await.unwrap();
+        apps[0].execute(100).await.unwrap();
         restore(&cluster, apps[0].node().unwrap()).await;
         assert_mentions(
             &cluster.start_tables::<NextTally>().await.unwrap_err(),
@@ -450,7 +447,7 @@ fn app_moves_to_tables_through_a_backup() {
             assert_eq!([times(node, "19").await, times(node, "49").await], [3, 2]);
         }
         assert_mentions(
-            &cluster.restart(2, Words::default()).await.unwrap_err(),
+            &cluster.restart(2, Counter::default()).await.unwrap_err(),
             "of a `TableApp`",
         );
     });
@@ -460,14 +457,14 @@ fn app_moves_to_tables_through_a_backup() {
 fn app_does_not_move_in_place_or_node_by_node() {
     simulate(async {
         let cluster = cluster();
-        let apps = cluster.start(Words::default).await.unwrap();
-        apps[2].execute("a".to_owned()).await.unwrap();
+        let apps = cluster.start(Counter::default).await.unwrap();
+        apps[2].execute(1).await.unwrap();
         assert_mentions(
             &cluster.restart_tables::<Tally>(2).await.unwrap_err(),
             "Moving from an App",
         );
-        let app = cluster.restart(2, Words::default()).await.unwrap();
-        assert_eq!(app.execute("a".to_owned()).await, Ok(2));
+        let app = cluster.restart(2, Counter::default()).await.unwrap();
+        assert_eq!(app.execute(1).await, Ok(2));
 
         wipe(&cluster, 2).await;
         for node in apps[..2].iter().filter_map(|app| app.node()) {

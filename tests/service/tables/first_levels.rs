@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use paxos::service::HostService;
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction};
 use paxos::{Context, GroupId, Kinds, Node, Opener, StateMachine, TestCluster};
 use testkit::{PATIENCE, eventually};
@@ -10,7 +11,6 @@ use tokio::time::{sleep, timeout};
 use super::cluster::wipe;
 use super::hotel::AUDIT_TIME;
 use crate::support::counters::Release;
-use crate::support::simulation::simulate;
 
 const ON_TABLES: GroupId = GroupId::new(1);
 const IN_MEMORY: GroupId = GroupId::new(2);

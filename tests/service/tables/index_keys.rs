@@ -1,11 +1,11 @@
 //! Indexes whose keys can be written and looked up, but not read back.
 
+use paxos::sim::simulate;
 use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction, View};
 use paxos::{Context, TestCluster};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::cluster::{assert_mentions, cause};
-use crate::support::simulation::simulate;
 
 #[derive(Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(untagged)]

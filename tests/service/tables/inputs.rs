@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use paxos::sim::simulate;
 use paxos::tables::{StoppedTables, Tables};
 use paxos::{ClientError, Rejection, RequestNumber, SessionRequest, StateDir, TestCluster};
 use rust_decimal::Decimal;
@@ -18,7 +19,6 @@ use super::cluster::{
     COUNTS, Command, PRICES, Tally, TallyNode, assert_mentions, cluster, say, state_dir, times,
     wipe,
 };
-use crate::support::simulation::simulate;
 
 async fn rows(node: &TallyNode) -> u64 {
     eventually("a read", async || node.read(|view| view.len(COUNTS)).await.ok()).await

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use paxos::sim::simulate;
 use paxos::tables::{ForEachRow, Migration, MoveRows, Retired, Transaction};
 use paxos::{RaiseError, TestCluster};
 use testkit::{PATIENCE, eventually, until_within};
@@ -13,7 +14,6 @@ use super::hotel::{
     ROOMS, Release, book, found, has_alarm, initial, refusal, restart, roll_out, rows, warning,
 };
 use super::trial::trial;
-use crate::support::simulation::simulate;
 
 /// Longer than a blocked migration waits before it tries again.
 const RETRY_TIME: Duration = Duration::from_secs(7);

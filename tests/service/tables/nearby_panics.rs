@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction, View};
 use paxos::{AppNode, ClientError, Context, Rejection, RequestNumber, SessionRequest, TestCluster};
 use serde::{Deserialize, Serialize, Serializer};
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 use super::cluster::{assert_mentions, cause};
 use super::hotel::{AUDIT_TIME, EMILE, FAULTY, FIXED, initial};
 use super::replays::kill;
-use crate::support::simulation::simulate;
 
 const ALARMS: Table<u8, SystemTime> = Table::new("alarms");
 

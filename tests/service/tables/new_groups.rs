@@ -5,6 +5,7 @@ use std::cell::Cell;
 use futures::future::join_all;
 use paxos::operations::admin::Request;
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos::tables::{
     AnyTable, ForEachRow, Migration, Retired, Table, TableApp, Tables, Transaction,
 };
@@ -14,7 +15,6 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::{assert_mentions, cause};
 use super::hotel::AUDIT_TIME;
-use crate::support::simulation::simulate;
 
 const GROUP: GroupId = GroupId::new(1);
 const COUNTS: Table<u8, u32> = Table::new("counts");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos::{Change, ClientError, ReplicaId, TestCluster};
 use testkit::{PATIENCE, until_within};
 use tokio::time::{sleep, timeout};
@@ -16,7 +17,6 @@ use super::hotel::{
 };
 use super::panics::{GuestIndex, WITH_EMILE, WITHOUT_EMILE, assert_rooms, check_in, expect_panic};
 use super::replays::kill;
-use crate::support::simulation::simulate;
 
 pub(super) const STUCK: &str = "stuck_at_panic";
 pub(super) const SECOND: Duration = Duration::from_secs(1);

@@ -6,9 +6,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos::tables::{Tables, open_tables};
 use paxos::{ClientError, GroupId, HostService, Kinds, Opener, Service, TestCluster};
 use paxos_env::fs::{self, File};
+use scratch_space::Scratch;
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +23,6 @@ use super::map::FILE;
 use super::panic_rollouts::{SECOND, STUCK, open, trim};
 use super::panics::{check_in, expect_panic};
 use super::replays::kill;
-use crate::support::simulation::{Scratch, simulate};
 
 const TENANT: GroupId = GroupId::new(7);
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
+use paxos::sim::simulate;
 use paxos::tables::{Index, Tables};
 use paxos::{ClientError, Rejection, RequestNumber, ServiceError, SessionRequest, Uncertainty};
 use testkit::PATIENCE;
@@ -14,7 +15,6 @@ use super::hotel::{
     Release, book, copies, found, has_alarm, initial, refusal, restart, roll_out, rows,
 };
 use super::replays::kill;
-use crate::support::simulation::simulate;
 
 pub(super) type GuestIndex = Index<String, String, String>;
 

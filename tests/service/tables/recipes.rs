@@ -5,13 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
+use paxos::sim::simulate;
 use paxos::tables::{AnyIndex, AnyTable, Duplicate, Index, Table, Tables, Transaction, View};
 use paxos::types::cluster::Slot;
 use paxos::{AppNode, Context, TableApp, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
-
-use crate::support::simulation::simulate;
 
 const SEQUENCES: Table<String, u64> = Table::new("sequences");
 

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Migration, MoveRows, Table, TableApp, Tables, Transaction};
 use paxos::{Context, StateDir, StateMachine as _};
 use paxos_env::fs;
@@ -10,8 +11,7 @@ use testkit::eventually;
 
 use super::cluster::{assert_mentions, cluster, restore, state_dir};
 use super::map::apply;
-use crate::support::nodes::Words;
-use crate::support::simulation::simulate;
+use crate::support::counters::Counter;
 
 const OLD: Table<u8, ()> = Table::new("old");
 const NEW: Table<u16, ()> = Table::new("new");
@@ -98,13 +98,13 @@ fn table_that_is_dropped_from_a_backup_needs_the_setting_only_once() {
 fn backup_of_an_app_that_tables_have_refused_opens_with_the_app() {
     simulate(async {
         let cluster = cluster();
-        let apps = cluster.start(Words::default).await.unwrap();
-        apps[0].execute("a".to_owned()).await.unwrap();
+        let apps = cluster.start(Counter::default).await.unwrap();
+        apps[0].execute(1).await.unwrap();
         restore(&cluster, apps[0].node().unwrap()).await;
 
         assert_mentions(&cluster.start_tables::<Rooms>().await.unwrap_err(), "`TableApp::import`");
-        let apps = cluster.start(Words::default).await.unwrap();
-        assert_eq!(apps[0].execute("a".to_owned()).await, Ok(2));
+        let apps = cluster.start(Counter::default).await.unwrap();
+        assert_eq!(apps[0].execute(1).await, Ok(2));
     });
 }
 

@@ -4,6 +4,7 @@ use futures::future::join_all;
 use paxos::Change;
 use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos_env::fs;
 use testkit::eventually;
 use tokio::time::sleep;
@@ -16,7 +17,6 @@ use super::hotel::{
 use super::panic_rollouts::{SECOND, STUCK, open, trim};
 use super::panics::{WITH_EMILE, WITHOUT_EMILE, assert_rooms, check_in, expect_panic};
 use super::replays::kill;
-use crate::support::simulation::simulate;
 
 /// The corrected release refuses the booking of room 5, which has no name.
 const WITH_NAMELESS: [&str; 2] = ["1=Ada", "5="];

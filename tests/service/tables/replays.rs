@@ -6,17 +6,17 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use paxos::operations::admin::{Answer, Request};
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, TableApp, Tables, Transaction};
 use paxos::{
     AppNode, ClientError, Consistency, Context, GroupId, Kinds, Opener, Rejection, ServiceError,
     Slot, TestCluster,
 };
 use paxos_env::fs;
+use scratch_space::{Scratch, copy_files};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::support::simulation::{Scratch, copy_files, simulate};
 
 const ORDERS: Table<u64, Status> = Table::new("orders");
 /// The index of open orders, in the table that it leaves and in the one that it moves to.

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use paxos::sim::simulate;
 use paxos::tables::{Table, Tables};
 use paxos::{Slot, SnapshotStream, StateMachine as _};
+use scratch_space::Scratch;
 use tempfile::tempdir;
 
 use super::map::{self, FILE, Map, Step, apply, rows, store};
-use crate::support::simulation::{Scratch, simulate};
 
 const ROWS: Table<u64, Bytes> = rows();
 const PAGE_BYTES: usize = 4096;

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use paxos::operations::backup::{Progress, survey};
 use paxos::service::Survivors;
+use paxos::sim::simulate;
 use paxos::tables::Tables;
 use paxos::{GroupId, Kinds, Opener, Service};
 use paxos_env::fs::{self, File};
+use scratch_space::{Scratch, copy_files};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Tally, cluster, say, state_dir, times, wipe};
 use super::map::FILE;
-use crate::support::groups::create;
+use crate::support::hosts::create_empty;
 use crate::support::operator::recover_group;
-use crate::support::simulation::{Scratch, copy_files, simulate};
 
 #[test]
 fn intact_tables_are_preferred_and_get_the_later_writes_of_the_damaged_survivor() {
@@ -60,7 +61,7 @@ async fn recover_with_later_record(logged: u64) -> Result<u64, String> {
     };
     let nodes = cluster.start_with(open).await.unwrap();
     let hosts: Vec<_> = nodes.iter().map(Service::host).collect();
-    create(&hosts[0], [1], "tally").await;
+    create_empty(&hosts[0], GroupId::new(1), "tally").await;
     let voters = hosts[0].placement(group).unwrap().voters;
     let [survivor, lost] =
         [0, 1].map(|voter| hosts.iter().position(|host| host.id() == Some(voters[voter])).unwrap());

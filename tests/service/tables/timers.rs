@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, TableApp, Transaction, View};
 use paxos::{Context, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::cluster::{assert_mentions, cause};
-use crate::support::simulation::simulate;
 
 /// A bell without a time is always due now.
 const BELLS: Table<u8, Option<SystemTime>> = Table::new("bells");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use paxos::operations::admin::{Answer, Request, TrialReport};
 use paxos::sim::ask_node;
+use paxos::sim::simulate;
 use paxos::tables::{
     AnyIndex, AnyTable, ForEachRow, Index, Migration, MoveRows, Table, TableApp, Tables,
     Transaction, View,
@@ -15,7 +16,6 @@ use testkit::eventually;
 use tokio::time::sleep;
 
 use super::cluster::{assert_mentions, cause, state_dir};
-use crate::support::simulation::simulate;
 
 const OLD: Table<String, u32> = Table::new("old");
 const NEW: Table<String, u32> = Table::new("new");

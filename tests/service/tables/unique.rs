@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use paxos::sim::simulate;
 use paxos::tables::{AnyIndex, AnyTable, Duplicate, Index, Table, TableApp, Tables, Transaction};
 use paxos::{Batch, Context, LogClock, StateDir, StateMachine as _};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use testkit::{Rng, eventually};
 use super::cluster::{assert_mentions, cause, cluster};
 use super::indexes::seeds;
 use super::trial::trial;
-use crate::support::simulation::simulate;
 
 type Names = Vec<String>;
 /// A level and an index.

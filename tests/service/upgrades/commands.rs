@@ -6,16 +6,16 @@ use futures::future::try_join_all;
 use paxos::app::{App, Context};
 use paxos::service::{AppNode, HostService, Kinds, Opener, ServiceError, TestCluster, connect};
 use paxos::settings::Settings;
+use paxos::sim::simulate;
 use paxos::types::error::{ClientError, Rejection};
 use paxos::types::request::SessionRequest;
 use paxos_core::ids::{GroupId, RequestNumber};
+use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use crate::support::groups::create;
-use crate::support::nodes::Site;
-use crate::support::simulation::simulate;
+use crate::support::hosts::{self, create_empty};
 
 #[derive(Clone, Deserialize, Serialize)]
 enum Plain {
@@ -308,8 +308,8 @@ fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
     });
 }
 
-async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService, ServiceError> {
-    let mut settings = site.settings(index);
+async fn host<A: App + Default>(settings: &Settings) -> Result<HostService, ServiceError> {
+    let mut settings = settings.clone();
     be_patient(&mut settings);
     let kinds =
         Kinds::new().app("ledger", |_| A::default()).app("levels", |_| FeeLedger::<1>::default());
@@ -321,15 +321,16 @@ async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService
 #[ignore = "slow"]
 fn groups_check_commands_and_start_at_their_level() {
     simulate(async {
-        let site = Site::new().await;
-        let hosts = try_join_all((0..3).map(|index| host::<Ledger>(&site, index))).await.unwrap();
-        create(&hosts[0], [1], "ledger").await;
-        create(&hosts[0], [2], "levels").await;
+        let scratch = Scratch::new();
+        let settings = hosts::settings(scratch.path(), 3, 3);
+        let hosts = try_join_all(settings.iter().map(host::<Ledger>)).await.unwrap();
+        create_empty(&hosts[0], GroupId::new(1), "ledger").await;
+        create_empty(&hosts[0], GroupId::new(2), "levels").await;
         let levels = hosts[0].app::<FeeLedger<1>>(GroupId::new(2)).await.unwrap();
         assert_eq!(levels.execute(Extended::Double).await, Ok(0));
 
         hosts[2].shutdown().await.unwrap();
-        let canary = host::<FeeLedger>(&site, 2).await.unwrap();
+        let canary = host::<FeeLedger>(&settings[2]).await.unwrap();
         let ledger = canary.app::<FeeLedger>(GroupId::new(1)).await.unwrap();
         assert_eq!(ledger.execute(deposit(0)).await, Ok(100));
         let own = ledger.node().unwrap().status().replica.replica.number();

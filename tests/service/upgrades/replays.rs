@@ -3,11 +3,10 @@
 use std::io;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use paxos::sim::simulate;
 use paxos::types::cluster::Slot;
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
 use paxos::{Opener, StateMachine, TestCluster, async_trait};
-
-use crate::support::simulation::simulate;
 
 /// Keeps `CHARGE` of each deposit, and writes its balance with `WIDTH` digits. Without a width, it
 /// has a digest.

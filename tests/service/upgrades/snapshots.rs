@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use paxos::app::{App, Context};
 use paxos::service::{AppNode, TestCluster};
+use paxos::sim::simulate;
 use paxos::sim::spend;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use testkit::eventually;
 
 use crate::support::chores::default_cluster;
-use crate::support::simulation::simulate;
 
 /// Only the new release has the field `fees`.
 #[derive(Default, Deserialize, Serialize)]

@@ -9,6 +9,7 @@ use paxos_core::port::{Format, Storage as _};
 use paxos_env::fs;
 use paxos_storage::sim::SimFs;
 use paxos_storage::{MemoryStorage, Wal};
+use scratch_space::copy_files;
 use testkit::PATIENCE;
 use tokio::time::timeout;
 
@@ -23,7 +24,6 @@ use crate::operations::backup_store::BackupOptions;
 use crate::service::directory::adapter_log::AdapterLog;
 use crate::service::directory::opened::{GroupSupport, open_directory};
 use crate::service::tests::support::groups::{add, create};
-use crate::service::tests::support::simulation::copy_files;
 use crate::service::{RestoreOrder, Survivors};
 use crate::settings::Settings;
 use crate::sim::cluster::world::World;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use super::library::app::{App, Context};
-use super::library::service::{Group, GroupError, HostService, Kinds, Opener};
 use super::nodes::{Site, Words};
+use crate::app::{App, Context};
+use crate::service::{Group, GroupError, HostService, Kinds, Opener};
 
 /// The sum of all commands. Panics if it overflows.
 #[derive(Default, Deserialize, Serialize)]

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use paxos_env::fs;
+use scratch_space::{Scratch, copy_files, free_ports};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::library::app::{App, Context};
-use super::library::service::{AppClient, AppNode, Health, ServiceError, connect, open};
-use super::library::settings::{Secret, Settings};
-use super::simulation::{Scratch, copy_files, free_ports};
+use crate::app::{App, Context};
+use crate::service::{AppClient, AppNode, Health, ServiceError, connect, open};
+use crate::settings::{Secret, Settings};
 
 /// How often each word was said.
 #[derive(Default, Deserialize, Serialize)]

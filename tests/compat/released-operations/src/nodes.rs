@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use paxos::{Problem, Settings, TestCluster,};
+use paxos::{Problem, Settings, TestCluster};
 
-use crate::journal::{ open};
-use crate::waiting::{ wait_until};
+use crate::journal::open;
+use crate::waiting::wait_until;
 
 #[tokio::test]
 async fn probes_show_the_applications_problems_and_metrics() {

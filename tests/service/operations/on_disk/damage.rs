@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use paxos::operations::backup::Progress;
 use paxos::service::Survivors;
+use paxos::sim::simulate;
 use paxos::{Change, GroupId, Scrubbed, StateDir, StateFiles};
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually, until_within};
@@ -12,9 +13,8 @@ use tokio::time::sleep;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
 use crate::operations::scrub::{REPAIRED, reaches};
-use crate::support::groups::{create, settled};
+use crate::support::hosts::create_empty;
 use crate::support::operator::recover_group;
-use crate::support::simulation::simulate;
 
 /// While a file of this name exists, the state beside it cannot be read.
 const BAD_SECTOR: &str = "bad-sector";
@@ -194,7 +194,7 @@ fn voter_that_never_had_a_state_does_not_replace_damaged_ones() {
         let mut site = Site::new(&[MAIN]).await;
         site.cluster.stop(2).await;
         site.nodes.pop();
-        create(&site.nodes[0].host(), [CREATED.number()], "sum").await;
+        create_empty(&site.nodes[0].host(), CREATED, "sum").await;
         add(&site.nodes[0], CREATED, 1).await;
         site.trim(CREATED).await;
         for dir in [site.dir(0, CREATED).await, site.dir(1, CREATED).await] {
@@ -215,7 +215,7 @@ fn group_whose_only_state_is_damaged_beside_an_empty_joiner_counts_as_lost() {
         let mut site = Site::new(&[MAIN]).await;
         site.cluster.settings_mut().group_replicas = 1;
         site.restart(0).await;
-        create(&site.nodes[0].host(), [CREATED.number()], "sum").await;
+        create_empty(&site.nodes[0].host(), CREATED, "sum").await;
         let from = site.nodes[0].host().placement(CREATED).unwrap().voters[0];
         let voter = site.nodes.iter().position(|node| node.id() == Some(from)).unwrap();
         let host = site.nodes[voter].host();
@@ -229,7 +229,7 @@ fn group_whose_only_state_is_damaged_beside_an_empty_joiner_counts_as_lost() {
         let joiner = (voter + 1) % 3;
         let to = site.nodes[joiner].id().unwrap();
         site.cluster.stop(joiner).await;
-        settled(async || host.move_replica(CREATED, from, to).await).await.unwrap();
+        eventually("the move", async || host.move_replica(CREATED, from, to).await.ok()).await;
         until_within(PATIENCE, "a joiner", || !replica.membership().joining().is_empty()).await;
         // The catalog learns of the joiner meanwhile.
         sleep(Duration::from_secs(3)).await;

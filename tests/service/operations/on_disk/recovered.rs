@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use paxos::operations::backup::Progress;
 use paxos::service::{Opener, Survivors};
+use paxos::sim::simulate;
 use paxos::{ServiceError, StateDir, StopReason};
 use paxos_env::fs;
 use testkit::PATIENCE;
 use tokio::time::timeout;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Site, kinds};
-use crate::support::simulation::simulate;
 
 type OpenMain = fn(&StateDir) -> io::Result<DiskSum>;
 

@@ -9,13 +9,14 @@ mod releases;
 mod service;
 mod site;
 
+use paxos::sim::simulate;
+
 use self::Step::{
     AwaitMigrations, AwaitNoNotes, AwaitProblem, AwaitUse, BackUp, IsRefused, Raise, RemoveSetting,
     Restore, RollOut, RollOutDropping, RollOutPartly, Send, Trim, TryMigrations,
 };
 use self::clients::Extra::{self, CommandWithLevel, DivisionByZero, NewCommand, Note, NoteRemoval};
 use self::releases::Release;
-use crate::support::simulation::simulate;
 
 /// A number in a step is a position in [`Procedure::releases`].
 #[derive(Clone, Copy, Debug)]

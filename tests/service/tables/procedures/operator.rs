@@ -10,6 +10,7 @@ use paxos::operations::backup::Backup;
 use paxos::sim::ask_node;
 use paxos::{GroupId, ServiceError};
 use paxos_env::{fs, random};
+use scratch_space::Scratch;
 use testkit::{PATIENCE, Rng, eventually};
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +18,6 @@ use super::clients::{Client, Model, read_all};
 use super::service::{KIND, PROGRAMS};
 use super::site::{CLIENTS, NODES, Node, Site, USUAL_PAUSE};
 use super::{Procedure, Step};
-use crate::support::simulation::Scratch;
 
 /// Long enough for the replicas to compare their tables.
 const AUDIT_TIME: Duration = Duration::from_secs(1);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use paxos::app::Read;
 use paxos::dump::Dump;
+use paxos::sim::simulate;
 use paxos::sim::{Question, Rng, Simulation};
 use paxos::tables::{Tables, View};
 use paxos::{AppNode, TestCluster};
@@ -17,7 +18,6 @@ use testkit::eventually;
 use tokio::time::sleep;
 
 use self::first::{Command, Error, Shop, orders_of, stock};
-use crate::support::simulation::simulate;
 
 /// More than one step of a migration takes.
 const ITEMS: u32 = 1100;

@@ -1,42 +1,25 @@
-//! Runs a test on simulated time, with a simulated disk and network.
-//!
-//! `SEED` chooses other delays, `LOG=info` prints the nodes' logs, and `REAL_TIME=1` runs the same
-//! test with real threads, files and QUIC.
+//! Directories and ports for tests, which are simulated if the test is.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::env;
 use std::path::{Path, PathBuf};
 
-use futures::future::LocalBoxFuture;
 use paxos_env::{fs, random};
+use paxos_storage::private;
 use tempfile::TempDir;
 
-use super::library::sim::run_script;
-use super::library::storage::private;
-
-/// Runs `test` as one simulated process. It must use `paxos_env` for files and clocks, and may
-/// neither block nor start a program.
-pub(crate) fn simulate(test: impl Future<Output = ()>) {
-    run(Box::pin(test));
-}
-
-fn run(test: LocalBoxFuture<'_, ()>) {
-    if env::var_os("REAL_TIME").is_some() {
-        return tokio::runtime::Runtime::new().unwrap().block_on(test);
-    }
-
-    let seed = env::var("SEED").map_or(0, |seed| seed.parse().expect("SEED is a number"));
-    let log = env::var("LOG").ok().map(|level| level.parse().expect("LOG is a level"));
-    run_script(seed, log, test);
-}
-
 /// A temporary directory on the test's disk.
-pub(crate) enum Scratch {
+#[derive(Debug)]
+pub enum Scratch {
+    /// It is deleted on drop.
     Real(TempDir),
+    /// It ends with the simulation.
     Simulated(PathBuf),
 }
 
 impl Scratch {
-    pub(crate) fn new() -> Self {
+    /// Creates an empty directory.
+    #[expect(clippy::new_without_default, reason = "it writes to the disk")]
+    pub fn new() -> Self {
         if !paxos_env::is_simulated() {
             return Self::Real(tempfile::tempdir().unwrap());
         }
@@ -46,7 +29,8 @@ impl Scratch {
         Self::Simulated(path)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Returns its path.
+    pub fn path(&self) -> &Path {
         match self {
             Self::Real(dir) => dir.path(),
             Self::Simulated(path) => path,
@@ -55,7 +39,7 @@ impl Scratch {
 }
 
 /// Returns the first of `count` consecutive ports that the test has not used.
-pub(crate) fn free_ports(count: u16) -> u16 {
+pub fn free_ports(count: u16) -> u16 {
     thread_local! {
         static NEXT: std::cell::Cell<u16> = const { std::cell::Cell::new(7000) };
     }
@@ -68,7 +52,7 @@ pub(crate) fn free_ports(count: u16) -> u16 {
 }
 
 /// Copies a directory's files with their permissions.
-pub(crate) fn copy_files(from: &Path, to: &Path) {
+pub fn copy_files(from: &Path, to: &Path) {
     private::create_dir(to).unwrap();
 
     for entry in fs::read_dir(from).unwrap().flatten() {

@@ -3,18 +3,30 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use paxos::app::Replicated;
-use paxos::operations::backup::Progress;
-use paxos::service::Survivors;
-use paxos::{Change, HostService, ReplicaId};
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::time::{sleep, timeout};
 
-use crate::support::groups::{Counter, add, create, group, total};
-use crate::support::nodes::Site;
-use crate::support::operator::recover_group;
-use crate::support::simulation::simulate;
+use super::simulate;
+use super::support::groups::{Counter, add, create, group, total};
+use super::support::nodes::Site;
+use crate::app::Replicated;
+use crate::operations::admin::{Answer, LostGroupReport, RecoveryRequest, Request};
+use crate::operations::backup::Progress;
+use crate::service::Survivors;
+use crate::sim::ask_node;
+use crate::{Change, HostService, ReplicaId};
+
+/// Orders the recovery of group 1, once it counts as lost.
+async fn recover_group(host: &HostService) -> LostGroupReport {
+    let order = RecoveryRequest { confirmed: true, only: Some(group(1)), ..Default::default() };
+    let request = Request::RecoverGroups(order);
+    let ask = async || match ask_node(host.probes(), &request).await {
+        Ok(Answer::LostGroups(mut reports)) => reports.pop(),
+        other => panic!("{other:?}"),
+    };
+    eventually("a lost group", ask).await
+}
 
 /// Leaves the first directory recovered and the others empty. Returns the sum of group 1.
 async fn recover_first_host(site: &Site) -> u64 {
@@ -71,8 +83,7 @@ fn restored_host_names_a_group_that_loses_its_quorum_while_it_grows() {
         until_within(PATIENCE, "the remedy", || names_recover_groups(&first)).await;
         assert!(!first.is_restored());
 
-        let report = eventually("a lost group", async || recover_group(&first, group(1)).await);
-        assert_eq!(report.await.error, None);
+        assert_eq!(recover_group(&first).await.error, None);
         until_within(PATIENCE, "the end of the restore", || first.is_restored()).await;
         assert_eq!(total(&first, 1).await, sum);
         until_within(PATIENCE, "the end of the problem", || !names_recover_groups(&first)).await;
@@ -127,8 +138,7 @@ fn group_that_loses_a_quorum_unknown_to_the_catalog_is_recovered() {
         until_within(PATIENCE, "the remedy", || names_recover_groups(&first)).await;
         assert_eq!(first.placement(group(1)).unwrap().voters.len(), 3, "two of these are up");
 
-        let report = eventually("a lost group", async || recover_group(&first, group(1)).await);
-        let report = report.await;
+        let report = recover_group(&first).await;
         assert_eq!(report.lost, [lost]);
         assert_eq!(report.error, None);
         let survivor = if report.survivor == first.id() { &first } else { &third };

@@ -8,9 +8,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use paxos::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
-use paxos::service::{Opener, open};
-use paxos::settings::Settings;
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::Member;
@@ -23,9 +20,12 @@ use paxos_storage::Wal;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use crate::support::groups::{add, create, kinds, total};
-use crate::support::nodes::{Site, Words, alone, connected, has_voters, say, start_ready};
-use crate::support::simulation::simulate;
+use super::simulate;
+use super::support::groups::{add, create, kinds, total};
+use super::support::nodes::{Site, Words, alone, connected, has_voters, say, start_ready};
+use crate::low_level::memory_transport::{MemoryNetwork, MemoryTransport};
+use crate::service::{Opener, open};
+use crate::settings::Settings;
 
 /// Has only the required methods and `set_members`, and sends every frame twice.
 struct Doubling {
@@ -219,10 +219,10 @@ fn recovery_merges_survivors_on_either_kind_of_storage() {
             site.wipe(2, &nodes[2]).await;
             nodes[1].shutdown().await.unwrap();
 
-            let progress = paxos::operations::backup::Progress::default();
+            let progress = crate::operations::backup::Progress::default();
             let own = with_adapter(0);
             let others = [site.dir(1)];
-            let inspecting = paxos::service::Survivors::inspect_with(&own, &others, &progress);
+            let inspecting = crate::service::Survivors::inspect_with(&own, &others, &progress);
             inspecting.await.unwrap().recover(own.wal.clone(), false, &progress).unwrap();
 
             // A first host with snapshots trims its log at the floor, so its joiners need them too.
@@ -232,20 +232,6 @@ fn recovery_merges_survivors_on_either_kind_of_storage() {
             assert_eq!(say(&nodes[2], "first").await, 3);
         });
     }
-}
-
-#[tokio::test]
-async fn paxosctl_says_that_the_log_is_in_a_storage_adapter() {
-    let site = Site::new().await;
-    alone(stored_at("log", site.listing(0, &[0]))).await.shutdown().await.unwrap();
-
-    let operator = crate::support::operator::Operator(site.scratch.path());
-    for line in
-        ["recover 0", "recover 0/replica/storage", "log inspect 0", "export 0 file", "dump 0"]
-    {
-        operator.refuses(line, "keeps its log in a storage adapter").await;
-    }
-    operator.refuses("recover .", "never formatted").await;
 }
 
 /// A log whose recovery omits a group, if one is given.

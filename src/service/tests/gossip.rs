@@ -4,16 +4,16 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
-use paxos::LOAD_BYTES_MAX;
-use paxos::service::{HostService, Opener};
-use paxos::settings::Settings;
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
-use crate::support::groups::{add, create, group, kinds, total};
-use crate::support::nodes::Site;
-use crate::support::simulation::simulate;
+use super::simulate;
+use super::support::groups::{add, create, group, kinds, total};
+use super::support::nodes::Site;
+use crate::LOAD_BYTES_MAX;
+use crate::service::{HostService, Opener};
+use crate::settings::Settings;
 
 async fn sees(host: &HostService, of: &HostService, load: &str, is_reachable: bool) {
     let look = async || {

@@ -2,9 +2,6 @@
 
 use core::time::Duration;
 
-use paxos::app::Query;
-use paxos::service::{AppNode, Health, OperationError, connect};
-use paxos::types::request::SessionRequest;
 use paxos_core::ids::{ReplicaId, RequestNumber};
 use paxos_core::membership::Change;
 use serde::{Deserialize, Serialize};
@@ -12,8 +9,11 @@ use testkit::{PATIENCE, eventually};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::support::nodes::{Site, Words, Words3, count, has_voters, say};
-use crate::support::simulation::simulate;
+use super::simulate;
+use super::support::nodes::{Site, Words, Words3, count, has_voters, say};
+use crate::app::Query;
+use crate::service::{AppNode, Health, OperationError, connect};
+use crate::types::request::SessionRequest;
 
 /// Returns the leader, then the followers.
 async fn by_role(nodes: &Words3) -> Words3 {
@@ -135,7 +135,7 @@ fn node_client_and_group_take_the_same_calls() {
         ($handle:expr, $word:literal) => {
             let handle = $handle.with_timeout(PATIENCE);
             let count = || Count($word.into());
-            let mut token = paxos::SessionToken::new();
+            let mut token = crate::SessionToken::new();
             let mut counts = handle.query_changes(count());
             assert_eq!(counts.next().await, Ok(0));
 
@@ -144,7 +144,7 @@ fn node_client_and_group_take_the_same_calls() {
             assert_eq!(counts.next().await, Ok(1));
 
             let slot = handle.execute_at($word.into()).await.unwrap().slot;
-            assert_eq!(handle.query_with(paxos::Consistency::AtLeast(slot), count()).await, Ok(2));
+            assert_eq!(handle.query_with(crate::Consistency::AtLeast(slot), count()).await, Ok(2));
             assert_eq!(handle.execute_all(vec![$word.into(); 2]).await, Ok(vec![3, 4]));
             assert_eq!(handle.query(count()).await, Ok(4));
             assert_eq!(handle.query_until(count(), Some).await, Ok(4));

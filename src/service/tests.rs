@@ -1,12 +1,14 @@
 //! Tests of nodes in one process, most of them simulated. Those marked `tokio::test` use real
 //! threads, directories and sockets.
 //!
-//! Each file needs private items. Tests of the public API are in `tests/service`.
+//! They need private items, or the nodes of a [`Site`]. The others are in `tests/service`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod access;
+mod adapters;
 mod audits;
 mod bootstrap;
+mod calls;
 mod carrier_names;
 mod clients;
 mod copies;
@@ -15,17 +17,23 @@ mod credentials;
 mod disputes;
 mod evidence;
 mod exports;
+mod gossip;
 mod groups;
 mod growth;
+mod handles;
+mod handovers;
 mod health;
 mod host_changes;
 mod large_states;
+mod lost_voter_tests;
 mod majorities;
 mod missed_secret;
+mod mistakes;
 #[cfg(feature = "tables")]
 mod needed_member_tests;
 mod orders;
 mod outdated_peers;
+mod overload;
 mod power_loss;
 mod replays;
 mod returns;
@@ -53,10 +61,10 @@ pub(crate) use self::support::groups::Counter;
 use self::support::nodes::{
     Site, Words, count, has_voters, ready, say, start, start_ready, waits_because,
 };
-pub(crate) use self::support::simulation::simulate;
 use super::{AppNode, Health, open};
 use crate::app::{App, Context};
 use crate::settings::{Secret, Settings};
+pub(crate) use crate::sim::simulate;
 
 /// Waits until the node's health contains `expected`.
 async fn reports(node: &AppNode<Words>, expected: &str) {

@@ -1,13 +1,14 @@
 //! Runtimes that an application floods or blocks.
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use paxos::service::{AppNode, TestCluster};
 use testkit::{PATIENCE, eventually};
 
-use crate::support::nodes::{Site, Words};
+use super::support::nodes::{Site, Words};
+use crate::service::{AppNode, TestCluster};
 
 /// The tasks of a flood. Each takes a millisecond or more, so they would outlast the test.
 const FLOOD_TASKS: usize = 200_000;

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use paxos::service::{HostService, Opener};
-use paxos::{CALL_BYTES_MAX, CallError};
 use testkit::{PATIENCE, eventually};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::support::nodes::Site;
+use super::support::nodes::Site;
+use crate::service::{HostService, Opener};
+use crate::{CALL_BYTES_MAX, CallError};
 
 /// Repeats a call while a loaded machine makes the hosts miss heartbeats.
 async fn call(from: &HostService, to: &HostService, request: &[u8]) -> Result<Bytes, CallError> {

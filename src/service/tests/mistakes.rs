@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use paxos::service::connect;
-use paxos::settings::Settings;
 
-use crate::support::nodes::{
+use super::simulate;
+use super::support::nodes::{
     Site, Words, copy, count, has_voters, loses_conflict, refusal, say, start, start_ready,
     waits_because,
 };
-use crate::support::simulation::simulate;
+use crate::service::connect;
+use crate::settings::Settings;
 
 fn named(mut settings: Settings, name: &str) -> Settings {
     settings.cluster_name = Some(name.to_owned());

@@ -9,7 +9,7 @@ use paxos_core::ids::Priority;
 use testkit::eventually;
 use tokio::sync::oneshot;
 
-use crate::support::nodes::{Site, start_ready};
+use super::support::nodes::{Site, start_ready};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_task_moves_away_from_a_read_that_never_returns() {

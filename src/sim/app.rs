@@ -12,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::rollout::{AnyApp, Logged, Release, Rollout};
 use super::cluster::{ClusterSimulation, Options};
+use super::failure::show;
 use super::ledger::Moment;
 use super::witness::explains;
 use super::{Answer, HistoryOf, Question, Simulation, digest_of};
@@ -74,7 +75,19 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
                 digest(&(state_digest(&*machine.state()), machine.clock().millis())) as u64
             });
         simulation.setting.unordered = Some(|reply| digest(reply.as_ref()).to_le_bytes().into());
+        simulation.setting.show_reply = |reply| show(reply.as_ref());
         simulation
+    }
+
+    /// Adds an invariant of the state. Every replica checks it after each slot with commands, and
+    /// after it has restored a snapshot. The runs of `with_operator` and of a rollout do not.
+    #[must_use]
+    pub fn invariant(
+        mut self,
+        check: impl Fn(&A) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.setting.invariants.push(Arc::new(move |machine| check(&machine.state())));
+        self
     }
 
     /// Checks that each history is linearizable, using the app itself as the specification: every
@@ -197,7 +210,7 @@ impl<M: StateMachine> Simulation<M> {
         self.operator = Some(Box::new(move |seed, has_state_on_disk| {
             let options = Options { has_state_on_disk, ..Options::default() };
             let outcome = simulation.shrink(simulation.run_seed(seed, &options), &options);
-            outcome.violation().map_or(Ok(outcome.coverage.operator_actions()), Err)
+            outcome.failure().map_or(Ok(outcome.coverage.operator_actions()), Err)
         }));
         self
     }

@@ -14,6 +14,7 @@
 //!    tables are equal.
 //! 5. A client receives the reference's reply.
 //! 6. A timer's command is applied only while the reference has a timer that is due.
+//! 7. A replica keeps the user's invariants, after each slot with commands and after a restore.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,9 +27,10 @@ use paxos_core::session::SessionTable;
 use paxos_core::value::{Command, CommandKind, Level, Value};
 
 use crate::runtime::wire::payload;
+use crate::sim::failure::show;
 use crate::sim::session_model::SessionModel;
 use crate::sim::turn::poll_to_end;
-use crate::sim::{Digest, digest_of};
+use crate::sim::{Digest, StateCheck, digest_of};
 use crate::types::codec::{CodecError, CommandCodec, Encoded};
 use crate::types::machine::{Batch, SnapshotError, StateMachine};
 
@@ -40,11 +42,11 @@ pub(super) type ReplyDigest<M> = fn(&<M as StateMachine>::Reply) -> Vec<u8>;
 
 /// The point in the log at which a command was applied.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only apps are replayed"))]
 pub(super) struct Moment {
     pub(super) slot: Slot,
     /// The highest clock of any batch with commands so far.
     pub(super) clock: LogClock,
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only apps are replayed"))]
     pub(super) level: u32,
 }
 
@@ -56,6 +58,7 @@ struct Entry {
     /// Position among all applied commands.
     place: usize,
     rejected: bool,
+    is_timer: bool,
     /// The reference's reply, encoded.
     reply: Option<Vec<u8>>,
 }
@@ -81,12 +84,15 @@ struct State<M: StateMachine> {
     digest: Option<Digest<M>>,
     /// Set if equal states and replies may serialize in different orders.
     unordered: Option<ReplyDigest<M>>,
+    invariants: Vec<StateCheck<M>>,
     /// The first image of each state, by its last slot with commands and its digest.
     images: BTreeMap<(Slot, Option<u64>), Vec<Bytes>>,
     /// The last slot that a replica's machine applied or restored.
     included: BTreeMap<ReplicaId, Slot>,
     /// The moment of each applied command, in log order.
     moments: Vec<Moment>,
+    /// The reference's replies, in the same order.
+    replies: Vec<M::Reply>,
     reference: M,
     session_model: SessionModel,
     /// The last slot whose commands a replica's machine applied.
@@ -117,6 +123,8 @@ struct State<M: StateMachine> {
     count: usize,
     truths: BTreeMap<Slot, Truth>,
     wrong: Option<String>,
+    /// The slot after which a replica was found wrong. The reference may be ahead of it.
+    wrong_after: Option<Slot>,
 }
 
 impl<M: StateMachine> fmt::Debug for Ledger<M> {
@@ -129,6 +137,22 @@ impl<M: StateMachine> State<M> {
     fn fail(&mut self, wrong: impl FnOnce() -> String) {
         if self.wrong.is_none() {
             self.wrong = Some(wrong());
+        }
+    }
+
+    fn fail_after(&mut self, slot: Slot, wrong: String) {
+        if self.wrong.is_none() {
+            self.wrong = Some(wrong);
+            self.wrong_after = Some(slot);
+        }
+    }
+
+    fn check_invariants(&mut self, by: ReplicaId, slot: Slot, machine: &M) {
+        if let Err(why) = self.invariants.iter().try_for_each(|check| check(machine)) {
+            self.fail_after(
+                slot,
+                format!("after {slot} the state of {by} breaks an invariant: {why}"),
+            );
         }
     }
 
@@ -243,6 +267,7 @@ impl<M: StateMachine> State<M> {
                 return self.fail(|| "`apply` waits for an external event".to_owned());
             };
             replies = given.iter().map(|reply| self.encoded(reply)).collect();
+            self.replies.extend(given);
         }
 
         for (number, reply) in numbers.iter().zip(&replies) {
@@ -268,9 +293,11 @@ impl<M: StateMachine> Ledger<M> {
             codec,
             digest,
             unordered: None,
+            invariants: Vec::new(),
             images: BTreeMap::new(),
             included: BTreeMap::new(),
             moments: Vec::new(),
+            replies: Vec::new(),
             reference,
             session_model: SessionModel::new(sessions_max),
             applied: BTreeMap::new(),
@@ -290,6 +317,7 @@ impl<M: StateMachine> Ledger<M> {
             count: 0,
             truths: BTreeMap::new(),
             wrong: None,
+            wrong_after: None,
         };
         Self { state: Mutex::new(state) }
     }
@@ -298,9 +326,15 @@ impl<M: StateMachine> Ledger<M> {
         self.state.lock()
     }
 
-    /// Compares replies by `digest`, if there is one, and lets images differ in order.
-    pub(super) fn with_unordered(self, digest: Option<ReplyDigest<M>>) -> Self {
-        self.state().unordered = digest;
+    /// Adds the user's invariants. With `unordered`, it compares replies by that digest, and lets
+    /// images differ in order.
+    pub(super) fn with_checks(
+        self,
+        unordered: Option<ReplyDigest<M>>,
+        invariants: Vec<StateCheck<M>>,
+    ) -> Self {
+        self.state().unordered = unordered;
+        self.state().invariants = invariants;
         self
     }
 
@@ -335,6 +369,28 @@ impl<M: StateMachine> Ledger<M> {
     /// Returns the first violation found.
     pub(super) fn wrong(&self) -> Option<String> {
         self.state().wrong.clone()
+    }
+
+    /// Describes the commands that were applied up to the violation, in log order.
+    pub(super) fn steps(&self, show_reply: fn(&M::Reply) -> String) -> Vec<String> {
+        let state = self.state();
+        let is_relevant = |entry: &Entry| {
+            entry.place > 0 && state.wrong_after.is_none_or(|last| entry.slot <= Some(last))
+        };
+        let mut applied: Vec<_> =
+            state.entries.values().filter(|entry| is_relevant(entry)).collect();
+        applied.sort_by_key(|entry| entry.place);
+
+        let describe = |entry: &Entry| {
+            let Moment { slot, clock, .. } = state.moments[entry.place - 1];
+            let millis = clock.millis() - state.moments[0].clock.millis();
+            let origin = if entry.is_timer { ", by a timer" } else { "" };
+            let command = state.codec.decode(Encoded::new(&entry.payload).slice(NUMBER_LEN..));
+            let command = command.map_or_else(|error| error.0, |command| show(&command));
+            let reply = state.replies.get(entry.place - 1).map_or("no reply".into(), show_reply);
+            format!("{slot}, at {millis} ms{origin}: {command} -> {reply}")
+        };
+        applied.into_iter().map(describe).collect()
     }
 
     /// Fails the seed because no node can answer a query.
@@ -439,12 +495,14 @@ impl<M: StateMachine> Ledger<M> {
 
         let expected = truth.digest;
         if !same {
-            state.fail(|| format!("the replies of {by} in {slot} differ from the reference"));
+            let wrong = format!("the replies of {by} in {slot} differ from the reference");
+            state.fail_after(slot, wrong);
         } else if digest != expected {
-            state.fail(|| {
-                format!("after {slot} the state of {by} has digest {digest:?}, not {expected:?}")
-            });
+            let wrong =
+                format!("after {slot} the state of {by} has digest {digest:?}, not {expected:?}");
+            state.fail_after(slot, wrong);
         }
+        state.check_invariants(by, slot, machine);
     }
 
     /// Records the start of a replica's new incarnation.
@@ -495,10 +553,11 @@ impl<M: StateMachine> Ledger<M> {
         let last = truth.map(|(last, truth)| (*last, truth.digest, truth.replies.is_empty()));
         if let Some((last, expected, nothing)) = last {
             if digest != expected {
-                state.fail(|| {
-                    format!("restored at {slot}, {by} has digest {digest:?}, not {expected:?}")
-                });
+                let wrong =
+                    format!("restored at {slot}, {by} has digest {digest:?}, not {expected:?}");
+                state.fail_after(slot, wrong);
             }
+            state.check_invariants(by, slot, machine);
             if last == slot && !nothing {
                 state.applied.insert(by, slot);
             }
@@ -609,6 +668,7 @@ impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
         // A retry keeps the existing entry, since the command may already be applied.
         let entry = state.entries.entry(number).or_default();
         entry.payload = payload.clone();
+        entry.is_timer = self.is_for_timers;
         Ok(payload)
     }
 

@@ -57,6 +57,7 @@ mod app;
 mod clock;
 #[cfg(feature = "service")]
 pub mod cluster;
+mod failure;
 mod fleet;
 #[cfg(feature = "wal")]
 mod groups;
@@ -91,7 +92,8 @@ pub use paxos_core::sim::{
 #[cfg(feature = "wal")]
 pub use paxos_storage::sim::SimWal;
 
-pub use self::simulation::{Failure, Report, Simulation};
+pub use self::failure::Failure;
+pub use self::simulation::{Report, Simulation};
 #[cfg(feature = "tables")]
 pub use self::tables::TablesInMemory;
 #[cfg(feature = "service")]
@@ -100,6 +102,7 @@ pub use self::{cluster::operator::connection::ask_node, script::run_script, scri
 use crate::types::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;
+type StateCheck<M> = Arc<dyn Fn(&M) -> Result<(), String> + Send + Sync>;
 
 /// A client request.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -117,6 +120,21 @@ pub enum Answer<R, A> {
     Reply(R),
     /// The answer to a query.
     Answer(A),
+}
+
+/// How the previous request of one of [`Simulation::clients`] ended.
+#[derive(Debug)]
+pub enum Previous<'a, R, A> {
+    /// The client has sent nothing yet.
+    Nothing,
+    /// The command got this reply.
+    Reply(&'a R),
+    /// The query got this answer.
+    Answer(&'a A),
+    /// The request had no effect.
+    Rejected,
+    /// The command got no reply. It may have been applied, or may be later, even after the next one.
+    Unknown,
 }
 
 /// The requests and responses of all clients, timestamped in nanoseconds of simulated time.

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use paxos_core::port::Format;
 use paxos_core::sim::linear::{Budget, Specification, check};
 use paxos_core::sim::{
-    Case, CrashStorage, Limits, Measured, Outcome, Rng, Totals, Trace, Violation,
-    run_preset_of_hosts, run_seed_of_hosts,
+    Case, CrashStorage, Invariant, Limits, Measured, Outcome, Rng, Totals, run_preset_of_hosts,
+    run_seed_of_hosts,
 };
 
+use super::failure::{Failure, show};
 use super::fleet::SimFleet;
-use super::ledger::{Moment, ReplyDigest};
+use super::ledger::{Ledger, Moment, ReplyDigest};
 use super::self_spec::SelfSpec;
 use super::turn::outside_runtime;
 use super::witness::explains;
-use super::{Answer, Digest, HistoryOf, Question};
+use super::{Answer, Digest, HistoryOf, Previous, Question, StateCheck};
 use crate::types::codec::{CommandCodec, Postcard};
 use crate::types::machine::StateMachine;
 
@@ -29,23 +30,28 @@ const EVENTS_SHOWN: usize = 60;
 const SEARCH: Budget = Budget { steps: 300_000, configurations: 50_000 };
 
 type Make<M> = Arc<dyn Fn() -> M + Send + Sync>;
-type Workload<M> = Arc<
-    dyn Fn(&mut Rng) -> Question<<M as StateMachine>::Command, <M as StateMachine>::Query>
-        + Send
-        + Sync,
->;
+pub(super) type QuestionOf<M> = Question<<M as StateMachine>::Command, <M as StateMachine>::Query>;
+type PreviousOf<'a, M> = Previous<'a, <M as StateMachine>::Reply, <M as StateMachine>::Answer>;
+type Workload<M> = Arc<dyn Fn(&mut Rng) -> QuestionOf<M> + Send + Sync>;
+/// One client's choice of requests, with its state.
+pub(super) type Workflow<M> = Box<dyn FnMut(&mut Rng, PreviousOf<'_, M>) -> QuestionOf<M> + Send>;
+type MakeWorkflow<M> = Arc<dyn Fn(u64) -> Workflow<M> + Send + Sync>;
 /// A check that takes a history, and the indexes and moments of its logged operations in log order.
 type HistoryCheck<M> =
     Arc<dyn Fn(&HistoryOf<M>, &[usize], &[Moment]) -> Result<(), String> + Send + Sync>;
 type MakeStorage = Arc<dyn Fn(Format) -> Box<dyn CrashStorage> + Send + Sync>;
 
 /// Runs a seed on a whole cluster, whose state may be on disk, and counts the operator's actions.
-type Operator = Box<dyn Fn(u64, bool) -> Result<u64, Violation> + Send + Sync>;
+type Operator = Box<dyn Fn(u64, bool) -> Result<u64, Box<Failure>> + Send + Sync>;
 
 /// Settings shared by all seeds.
 pub(super) struct Setting<M: StateMachine> {
     pub(super) make: Make<M>,
     pub(super) workload: Workload<M>,
+    /// Set if the clients keep state. It takes a client's id.
+    pub(super) workflow: Option<MakeWorkflow<M>>,
+    pub(super) invariants: Vec<StateCheck<M>>,
+    pub(super) show_reply: fn(&M::Reply) -> String,
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) digest: Option<Digest<M>>,
     /// Set if equal states and replies may serialize in different orders.
@@ -63,6 +69,9 @@ impl<M: StateMachine> Clone for Setting<M> {
         Self {
             make: Arc::clone(&self.make),
             workload: Arc::clone(&self.workload),
+            workflow: self.workflow.clone(),
+            invariants: self.invariants.clone(),
+            show_reply: self.show_reply,
             codec: Arc::clone(&self.codec),
             digest: self.digest.clone(),
             unordered: self.unordered,
@@ -121,6 +130,9 @@ where
         let setting = Setting {
             make: Arc::new(make),
             workload: Arc::new(workload),
+            workflow: None,
+            invariants: Vec::new(),
+            show_reply: show,
             codec: Arc::new(Postcard),
             digest: None,
             unordered: None,
@@ -131,6 +143,35 @@ where
             is_on_disk: false,
         };
         Self { setting, operator: None, seeds: 0..10 }
+    }
+
+    /// Gives each client a state of its own, such as a lease that it holds. `make` creates that from
+    /// the client's id, from 1 up. `next` learns how the client's previous request ended, and returns
+    /// its next one. A panic in it fails the seed, so it can assert what the client may rely on.
+    ///
+    /// A client has one request in flight. A seed has up to eight times [`Limits::clients`], which
+    /// share [`Limits::commands`]. The workload then only supplies the commands that test for
+    /// progress after the faults, and the requests of `with_operator`.
+    #[must_use]
+    pub fn clients<S: Send + 'static>(
+        mut self,
+        make: impl Fn(u64) -> S + Send + Sync + 'static,
+        next: impl Fn(
+            &mut S,
+            &mut Rng,
+            Previous<'_, M::Reply, M::Answer>,
+        ) -> Question<M::Command, M::Query>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        let next = Arc::new(next);
+        self.setting.workflow = Some(Arc::new(move |id| -> Workflow<M> {
+            let mut state = make(id);
+            let next = Arc::clone(&next);
+            Box::new(move |rng, previous| next(&mut state, rng, previous))
+        }));
+        self
     }
 
     /// Runs the machine as if its state were on disk: nodes make shallow snapshots, and a crash
@@ -244,11 +285,15 @@ where
 
     /// Runs one seed. The same seed always produces the same events and outcome.
     pub fn run_seed(&self, seed: u64, limits: &Limits) -> Outcome {
-        let setting = Setting { limits: limits.clone(), ..self.setting.clone() };
-        let setting = Arc::new(setting);
+        self.run_with_ledger(seed, limits).0
+    }
+
+    fn run_with_ledger(&self, seed: u64, limits: &Limits) -> (Outcome, Arc<Ledger<M>>) {
+        let setting = Arc::new(Setting { limits: limits.clone(), ..self.setting.clone() });
         let storage = Arc::clone(&setting.storage);
         outside_runtime(|| {
-            run_seed_of_hosts(
+            let mut ledger = None;
+            let outcome = run_seed_of_hosts(
                 seed,
                 limits,
                 |format| storage(format),
@@ -257,9 +302,14 @@ where
                     let usual = paxos_core::config::Config::default();
                     options.config.batch_bytes_max = usual.batch_bytes_max;
                     options.config.window_bytes_max = usual.window_bytes_max;
-                    Box::new(SimFleet::new(Arc::clone(&setting), options, limits.commands, false))
+
+                    let fleet =
+                        SimFleet::new(Arc::clone(&setting), options, limits.commands, false);
+                    ledger = Some(fleet.ledger());
+                    Box::new(fleet)
                 },
-            )
+            );
+            (outcome, ledger.expect("every run has a fleet"))
         })
     }
 
@@ -305,17 +355,24 @@ where
         let mut operator_actions = 0;
         for seed in self.seeds.clone() {
             if let Some(operator) = &self.operator {
-                let failure = |violation| Failure { seed, violation, trace: Trace::new(None) };
-                operator_actions += operator(seed, self.setting.is_on_disk).map_err(failure)?;
+                operator_actions += operator(seed, self.setting.is_on_disk)?;
             }
 
-            let outcome = self.run_seed(seed, &self.setting.limits);
+            let (outcome, ledger) = self.run_with_ledger(seed, &self.setting.limits);
             totals.add(&outcome.totals);
             if let Some(violation) = outcome.violation {
+                // Every finding of the ledger or of a user's check counts as this invariant.
+                let is_finding = violation.invariant == Invariant::Answers;
+                let cause =
+                    if is_finding { violation.detail.clone() } else { violation.to_string() };
+                // The steps are from this run: a nondeterministic machine may not repeat it.
+                let steps = ledger.steps(self.setting.show_reply);
+                let mut failure = Failure::new(seed, violation, &cause, &steps);
+
                 let limits =
                     Limits { trace_capacity: Some(EVENTS_SHOWN), ..self.setting.limits.clone() };
-                let trace = self.run_seed(seed, &limits).trace;
-                return Err(Box::new(Failure { seed, violation, trace }));
+                failure.trace = self.run_seed(seed, &limits).trace;
+                return Err(Box::new(failure));
             }
         }
         Ok(Report { totals, operator_actions })
@@ -338,39 +395,5 @@ impl fmt::Display for Report {
             writeln!(f, "{} operator actions", self.operator_actions)?;
         }
         self.totals.fmt(f)
-    }
-}
-
-/// A failed seed. It displays as the violation followed by the last events.
-#[non_exhaustive]
-pub struct Failure {
-    /// The seed. Pass it to [`Simulation::run_seed`] to reproduce the failure.
-    pub seed: u64,
-    /// The violated invariant.
-    pub violation: Violation,
-    /// The last events.
-    pub trace: Trace,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "seed {}: {}", self.seed, self.violation)?;
-        if self.trace.records().len() == 0 {
-            return Ok(());
-        }
-        write!(f, "last events:\n{}", self.trace)
-    }
-}
-
-/// Same as `Display`, so that a test that returns this error prints it readably.
-impl fmt::Debug for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl std::error::Error for Failure {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.violation)
     }
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::app::rollout::{self, AnyApp, Image, Logged, Release};
 use super::app::{Replay, UPGRADE, UPGRADE_AND_ROLLBACK, digest, logged_commands};
 use super::cluster::ClusterSimulation;
+use super::failure::show;
 use super::witness::explains;
 use super::{Question, Rng, Simulation};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply, due_clock};
@@ -37,7 +38,18 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
             .raise_level(A::LEVEL)
             .digest(|machine| machine.tx.digest(&A::tables()) as u64);
         simulation.setting.unordered = Some(|reply| digest(reply.as_ref()).to_le_bytes().into());
+        simulation.setting.show_reply = |reply| show(reply.as_ref());
         simulation
+    }
+
+    /// Adds an invariant of the tables, which is checked as that of an [`crate::App`] is.
+    #[must_use]
+    pub fn invariant(
+        mut self,
+        check: impl Fn(&View) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.setting.invariants.push(Arc::new(move |machine| check(&machine.tx)));
+        self
     }
 
     /// Checks that each history is linearizable, as for an [`crate::App`]: every read must return

@@ -82,7 +82,7 @@ fn the_log_is_raised_when_a_command_needs_it() {
 fn a_command_above_the_machines_level_fails_with_the_verdict_first() {
     let failure = simulation(&[3]).run().expect_err("the machine knows level 2").to_string();
     let verdict = failure.lines().next().unwrap();
-    assert!(verdict.starts_with("seed 0: "), "{failure}");
+    assert!(verdict.starts_with("seed 0 failed: "), "{failure}");
     assert!(verdict.contains("level 3 is needed, but `StateMachine::level` is 2"), "{verdict}");
     assert!(failure.lines().count() > 2, "the trace follows: {failure}");
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use paxos_core::sim::{Invariant, Violation};
 
 use super::plan::Action;
+use crate::sim::Failure;
 
 /// An invariant of the cluster simulator.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -156,8 +157,9 @@ impl Outcome {
     }
 
     /// Describes the failure for the test that is running.
-    pub(crate) fn violation(&self) -> Option<Violation> {
-        let invariant = match self.broken.as_ref()?.check {
+    pub(crate) fn failure(&self) -> Option<Box<Failure>> {
+        let Broken { check, class, detail } = self.broken.as_ref()?;
+        let invariant = match check {
             Check::Writes | Check::Answers | Check::OneCluster | Check::Repeatable => {
                 Invariant::Answers
             }
@@ -169,14 +171,9 @@ impl Outcome {
             | Check::SlowWork => Invariant::Progress,
             Check::NoPanic => Invariant::NoPanic,
         };
-        let thread = std::thread::current();
-        let test = thread.name().filter(|name| *name != "main").unwrap_or_default();
-        let detail = format!(
-            "{self}to replay it, set `.seeds({}..{})` and run the test {test} again",
-            self.seed,
-            self.seed + 1
-        );
-        Some(Violation { invariant, detail })
+        let violation = Violation { invariant, detail: self.to_string() };
+        let cause = format!("with the operator, {class}: {detail}");
+        Some(Box::new(Failure::new(self.seed, violation, &cause, &self.journal)))
     }
 }
 

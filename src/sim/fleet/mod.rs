@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use paxos_core::ids::{ReplicaId, Time};
-use paxos_core::sim::linear::{History, OperationId};
+use paxos_core::sim::linear::{History, OperationId, Outcome};
 use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Workload};
 use paxos_core::value::Command;
 
@@ -34,11 +34,11 @@ use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
 use crate::sim::session_client::SessionClient;
 use crate::sim::settings::{Deployment, draw_bounds, draw_options};
-use crate::sim::simulation::Setting;
+use crate::sim::simulation::{QuestionOf, Setting, Workflow};
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
-use crate::sim::{Answer, HistoryOf, Question};
+use crate::sim::{Answer, HistoryOf, Previous, Question};
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::options::NodeOptions;
@@ -140,6 +140,8 @@ pub(super) struct SimFleet<M: StateMachine> {
     groups: Option<Rng>,
     places: Vec<Option<Place<M>>>,
     clients: Vec<SimClient<M>>,
+    /// One for each client, or none if the workload draws their requests.
+    workflows: Vec<Workflow<M>>,
     probes: Vec<Pending<M>>,
     raiser: Raiser,
     /// Maximum pause between requests during the fault phase, in milliseconds.
@@ -205,6 +207,9 @@ where
             (setting.make)(),
             sessions.sessions_max,
         );
+        let ledger = ledger.with_checks(setting.unordered, setting.invariants.clone());
+        let workflows: Vec<_> =
+            (1..=count).filter_map(|id| setting.workflow.as_ref().map(|make| make(id))).collect();
 
         Self {
             common: Common {
@@ -212,7 +217,7 @@ where
                 options: node_options,
                 deployment: draw_deployment(options, usual),
                 sessions,
-                ledger: Arc::new(ledger.with_unordered(setting.unordered)),
+                ledger: Arc::new(ledger),
                 full,
                 disks: setting.is_on_disk.then(|| StateDisks::new(options.seed)),
             },
@@ -223,10 +228,12 @@ where
             is_work_slow: Arc::new(AtomicBool::new(!usual)),
             reached: (1..=options.replicas).map(ReplicaId::new).collect(),
             rng,
+            // A group would add commands that the client did not choose.
             groups: Some(Rng::new(options.seed ^ 0x0600_9605))
-                .filter(|rng| rng.clone().chance(GROUPS)),
+                .filter(|rng| workflows.is_empty() && rng.clone().chance(GROUPS)),
             places: (0..options.replicas).map(|_| None).collect(),
             clients,
+            workflows,
             probes: Vec::new(),
             pause_max,
             newest_served: None,
@@ -234,6 +241,10 @@ where
             numbers: Vec::new(),
             tally: empty_tally(),
         }
+    }
+
+    pub(super) fn ledger(&self) -> Arc<Ledger<M>> {
+        Arc::clone(&self.common.ledger)
     }
 
     /// Starts the node of one group of a host.
@@ -269,10 +280,29 @@ where
         Some(client)
     }
 
+    /// Returns the next request of client `by`. The caller must add it to the history.
+    fn draw(&mut self, by: u64) -> QuestionOf<M> {
+        let Some(workflow) = self.workflows.get_mut(by as usize - 1) else {
+            return (self.setting.workload)(&mut self.rng);
+        };
+
+        let last = self.history.operations().iter().rfind(|operation| operation.client == by);
+        let previous = match last.map(|operation| &operation.outcome) {
+            None => Previous::Nothing,
+            Some(Outcome::Returned { reply: Answer::Reply(reply), .. }) => Previous::Reply(reply),
+            Some(Outcome::Returned { reply: Answer::Answer(answer), .. }) => {
+                Previous::Answer(answer)
+            }
+            Some(Outcome::Rejected) => Previous::Rejected,
+            Some(Outcome::Pending) => Previous::Unknown,
+        };
+        workflow(&mut self.rng, previous)
+    }
+
     /// Draws a request and sends it to node `at`, if the node is running.
     fn ask(&mut self, by: u64, at: ReplicaId, now: Time, purpose: Purpose) -> Option<Pending<M>> {
         let client = self.node_client(at)?;
-        let mut question = (self.setting.workload)(&mut self.rng);
+        let mut question = self.draw(by);
         if purpose == Purpose::Probe {
             let is_command = |question: &_| matches!(question, Question::Command(_));
             let mut draws = 0..DRAWS_MAX;
@@ -286,7 +316,7 @@ where
     /// Sends `question` through `client`. Returns the request unless it completed at once.
     fn put(
         &mut self,
-        question: Question<M::Command, M::Query>,
+        question: QuestionOf<M>,
         by: u64,
         client: Client<Watched<M>>,
         at: ReplicaId,

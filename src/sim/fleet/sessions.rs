@@ -28,8 +28,7 @@ where
         under_faults: bool,
     ) -> Option<ReplicaId> {
         let node_client = self.node_client(at)?;
-        let client = &mut self.clients[index];
-        let session_client = client.session_client.as_mut()?;
+        let session_client = self.clients[index].session_client.as_mut()?;
         if let Some(id) = session_client.wants_session() {
             let ttl = session_client.ttl;
             session_client
@@ -43,12 +42,12 @@ where
             self.common.ledger.again(held.number);
             *self.tally.met.entry(SENT_ELSEWHERE).or_default() += 1;
         } else {
-            client.left -= 1;
+            self.clients[index].left -= 1;
             self.tally.asked += 1;
             self.tally.asked_under_faults += u64::from(under_faults);
 
             let by = index as u64 + 1;
-            let question = (self.setting.workload)(&mut self.rng);
+            let question = self.draw(by);
             let Question::Command(command) = question.clone() else {
                 // Queries need no session.
                 let pending = self.put(question, by, node_client, at, now, Purpose::Work);
@@ -59,10 +58,11 @@ where
             let operation = self.history.invoke(by, question, now.nanos());
             let number = self.common.ledger.next(1);
             self.numbers.push(Some(number));
-            session_client.takes(command, operation, number);
+            self.clients[index].session_client.as_mut()?.takes(command, operation, number);
         }
 
-        let Held { command, operation, number, .. } = session_client.held.clone()?;
+        let held = self.clients[index].session_client.as_ref()?.held.clone();
+        let Held { command, operation, number, .. } = held?;
         let future: Pin<Box<dyn Future<Output = Told<M>> + Send>> = Box::pin(async move {
             node_client
                 .execute_in_session(name, command)

@@ -5,3 +5,4 @@ mod call_size;
 mod costs;
 mod load;
 mod test_cluster;
+mod workflows;

@@ -1,161 +1,217 @@
-"""The sections that run `bench`, with three nodes in one process."""
+"""The rows that run `bench`, with three nodes and their clients in one process."""
 
 import math
 from collections.abc import Iterator
+from typing import Any
 
-from .programs import Build
-from .tables import SUMMED, Table, with_ratio
+from . import libraries
+from .programs import Build, shared
+from .rows import MILLISECONDS, Figure, Load, Reference, Row, Section, clients, limit
 
-DURABLE = "--storage wal --transport quic"
-LARGE_ENTRIES = 1_000_000
-LARGE = f"--entries {LARGE_ENTRIES} --keys uniform"
-LARGE_COLUMNS = ["Per second", "p50 ms", "p99 ms", "Longest ms"]
-
-
-def client_names(counts: list[int]) -> list[str]:
-    return ["1 client" if count == 1 else f"{count:,} clients" for count in counts]
-
-
-def large(build: Build) -> Iterator[Table]:
-    for arguments, name in [
-        ("--clients 1024", "`App`, 1,024 clients"),
-        ("--rate 2000", "`App`, 2,000 a second"),
-        ("--rate 2000 --state rpds", "`App` that forks an rpds map, 2,000 a second"),
-        ("--rate 2000 --fork", "`App` that forks 4,096 shared maps, 2,000 a second"),
-        ("--state tables", "Tables, 1,024 clients"),
-        ("--state tables --rate 2000", "Tables, 2,000 a second"),
-    ]:
-        columns = [*LARGE_COLUMNS, "Failed"]
-        yield build.rows(f"--app record {LARGE} {arguments}", [name], columns, build.minute())
+NODE = "--storage wal --transport quic"
+APP = "--app record"
+TABLES = "--app record --state tables"
+READS = "--reads 100"
+STALE = "--reads 100 --consistency stale:1000"
+FAR = f"{NODE} --round-trip 20"
+ENDS = [1, 1024]
+MILLION = 1_000_000
 
 
-def app(build: Build) -> Iterator[Table]:
-    for arguments, *names in [
-        ("record --clients 1,64,1024", "1 client", "64 clients", "1,024 clients"),
-        ("record --transport tcp", "1,024 clients, over TCP"),
-        ("record --spread", "1,024 clients, at all three nodes"),
-        ("record --reads 100", "1,024 clients, linearizable reads"),
-        ("bytes", "1,024 clients, `Bytes` of 256 B"),
-        ("vec --payload 4096 --clients 128", "128 clients, `Vec<u8>` of 4 KiB"),
-    ]:
-        yield build.rows(
-            "--app " + arguments, names, ["Per second", "p50 ms", "p99 ms", "Per slot", "Failed"]
-        )
+@shared
+def report(build: Build, arguments: str, length: float = 1, entries: int = 0) -> Any:
+    if entries:
+        arguments += f" --entries {build.size(entries)}"
+    arguments = f"--dir {build.scratch()} --payload 256 {arguments}"
+    return build.report(build.program("bench"), arguments, length)
 
 
-def fairness(build: Build) -> Iterator[Table]:
-    names = ["1,024 clients, alone", "1,024 clients, beside the light writer", "The light writer"]
-    yield build.rows("--app bytes --light-writer 10", names, ["Per second", "p50 ms", "Per slot"])
+def figure(row: Any, *, may_fail: bool = False, **costs_max: float) -> Figure:
+    """Reads a row of `bench --json`. `costs_max` limits the fields of `paxos::bench::Costs`."""
+    if not row["answers_per_second"]:
+        raise RuntimeError(f"no request was answered in time: {row['error']}")
 
-
-def curve(build: Build) -> Iterator[Table]:
-    counts = [1, 4, 16, 64, 256, 1024, 4096]
-    arguments = "--app record --clients " + ",".join(map(str, counts))
-    yield build.rows(arguments, client_names(counts), ["Per second", "p50 ms", "p99 ms", "Failed"])
-
-
-def follower(build: Build) -> Iterator[Table]:
-    arguments = f"{DURABLE} --round-trip 20 --clients 1"
-    names = ["1 client at the leader", "1 client at a follower"]
-    columns = ["p50 ms", "Fsyncs", "Frames", *SUMMED]
-
-    table: Table = {}
-    for offset, name in enumerate(names):
-        table |= build.rows(f"{arguments} --at {offset}", [name], columns)
-        yield (
-            with_ratio(table, "Times the leader's", "p50 ms", table[names[0]]["p50 ms"])
-            if table
-            else {}
-        )
-
-
-def reads(build: Build) -> Iterator[Table]:
-    columns = [
-        "Per second",
-        "Write p50 ms",
-        "Read p50 ms",
-        "Per slot",
-        "Fsyncs per write",
-        "Failed",
+    faults = [
+        f"{name} is {row['costs'][name]:.3g}, above {most}"
+        for name, most in costs_max.items()
+        if row["costs"] and row["costs"][name] > most
     ]
+    if row["errors"] and not may_fail:
+        faults.append(f"{row['errors']} requests failed: {row['error']}")
+    if row["delays"] and row["delays"]["elections"]:
+        faults.append(f"{row['delays']['elections']} elections")
 
-    table: Table = {}
-    for percent, name in [(0, "Only writes"), (100, "Only reads"), (90, "90 % reads")]:
-        table |= build.rows(f"--app record --reads {percent}", [name], columns)
-        yield table
-
-    if table:
-        # The time of a mean request, if each costs what it does in a pure load.
-        seconds = 0.1 / table["Only writes"]["Per second"] + 0.9 / table["Only reads"]["Per second"]
-        yield {"90 % reads": {"Of implied rate": table["90 % reads"]["Per second"] * seconds}}
-
-
-def remote(build: Build) -> Iterator[Table]:
-    columns = ["Per second", "p50 ms", "CPU µs", "Allocations", "Per slot", "UDP sends", "Failed"]
-    for kind, arguments in [("`Node`", DURABLE), ("`App`", "--app record")]:
-        local = build.rows(arguments, [f"{kind}, local clients"], columns)
-        yield local
-
-        for reference in local.values():
-            table = build.rows(arguments + " --remote", [f"{kind}, remote clients"], columns)
-            yield with_ratio(local | table, "Of local", "Per second", reference["Per second"])
-
-
-def overload(build: Build) -> Iterator[Table]:
-    names = [
-        "Closed loop, 1,024 clients",
-        "Open loop, half that rate",
-        "Open loop, 3 times that rate",
-    ]
-    columns = ["Per second", "p50 ms", "p99 ms", "Elections", "Busy or failed"]
-    arguments = "--app record --clients 1024 --in-flight 1000000"
-    table = build.rows(arguments + " --overload 0.5,3", names, columns)
-    if not table:
-        return
-    yield table
-
-    # The limit that docs/performance.md recommends.
-    closed = table[names[0]]
-    limit = math.ceil(3 * closed["p50 ms"])
-    arguments += f" --rate {3 * closed['Per second']:.0f} --queue-delay-max {limit}"
-    table |= build.rows(arguments, ["The same, with `queue_delay_max`"], columns)
-
-    table = with_ratio(table, "Of peak", "Per second", closed["Per second"])
-    yield with_ratio(table, "Times closed p50", "p50 ms", closed["p50 ms"])
-
-
-def slow(build: Build) -> Iterator[Table]:
-    loads = ["Peak", "At 1.2 times the peak", "At 3 times", "At 10 times"]
-    # The queue takes longer than a request's timeout to settle.
-    arguments = "--app record --clients 64 --overload 1.2,3,10 --warm-up 6"
-    for kind, state in [("`App`", ""), ("Tables", "--state tables")]:
-        for millis in (1, 20):
-            costly = f"{arguments} {state} --command-micros {millis * 1000}"
-            table = build.rows(costly, loads, ["Per second"], 5)
-            rates = {load: row["Per second"] for load, row in table.items()}
-            if rates:
-                share = min(rates.values()) / rates["Peak"]
-                yield {f"{kind}, commands of {millis} ms": rates | {"Of peak": share}}
-
-
-def distance(build: Build) -> Iterator[Table]:
-    arguments = (
-        f"{DURABLE} --groups 1 --round-trip 20 --clients 256 --warm-up 1 --payload 256,65536"
-    )
-    yield build.rows(
-        arguments,
-        ["256 clients, 256 B", "256 clients, 64 KiB"],
-        ["Per second", "MB/s", "p50 ms", *SUMMED],
+    return Figure(
+        row["answers_per_second"],
+        1e6 / row["processor_us"] if row["processor_us"] else None,
+        row["latency"]["p50"] / 1e3,
+        row["latency"]["p99"] / 1e3,
+        ", ".join(faults),
     )
 
 
-def failover(build: Build) -> Iterator[Table]:
-    dip = build.bench(f"{DURABLE} --fault kill-leader --clients 64 --warm-up 0.1", 2)["dip"]
-    yield {"64 clients at the followers": {"Longest time without an answer, ms": dip["silence_ms"]}}
+def bench(arguments: str, length: float = 1, entries: int = 0, **costs_max: float) -> Load:
+    """Returns the load of the report's last row."""
+    return lambda build: figure(
+        report(build, arguments, length, entries)["rows"][-1], may_fail=False, **costs_max
+    )
 
 
-def groups(build: Build) -> Iterator[Table]:
-    columns = ["Per second", "p99 ms", "Per slot", "Fsyncs", "UDP sends", *SUMMED]
-    for count in (1, 16, 256, 1000):
-        name = "1 group" if count == 1 else f"{count:,} groups"
-        yield build.rows(f"{DURABLE} --groups {count}", [name], columns)
+def disk_limit(arguments: str) -> Reference:
+    def load(build: Build) -> Figure:
+        return Figure(report(build, arguments, 1, 0)["rows"][0]["commit_limit"])
+
+    return Reference("one log on this disk", load, 0.25)
+
+
+def writes() -> Iterator[Row]:
+    for name, load, target, sends_max in [
+        ("1 client", "--clients 1", 0.8, math.inf),
+        ("1,024 clients", "--clients 1024", 0.8, 0.5),
+        ("64 clients, 64 KiB", "--clients 64 --payload 65536", 0.6, math.inf),
+    ]:
+        node = bench(f"{NODE} {load}")
+        app = bench(f"{APP} {load}")
+        yield Row("`Node`: writes", name, "writes/s", node, disk_limit(f"{NODE} {load}"))
+        yield Row("`App`: writes", name, "writes/s", app, Reference("a `Node`", node, target))
+
+        remote = bench(f"{APP} {load} --remote", udp_sends_per_command=sends_max)
+        yield Row("`App`: remote writes", name, "writes/s", remote, Reference("local", app, 0.6))
+
+        tcp = bench(f"{APP} {load} --transport tcp")
+        yield Row("`App`: writes over TCP", name, "writes/s", tcp, Reference("QUIC", app, 1))
+
+    for count in (1, 64):
+        load = f"--clients {count} --together 64"
+        node_reference = Reference("a `Node`", bench(f"{NODE} {load}"), 0.8)
+        name = f"{clients(count)}, 64 at a time"
+        yield Row("`App`: `execute_all`", name, "writes/s", bench(f"{APP} {load}"), node_reference)
+
+
+def implied_by_pure_loads(build: Build) -> Figure:
+    """The rate of 90 % reads, if each request costs what it does alone."""
+    write = bench(f"{APP} --clients 1024")(build)
+    read = bench(f"{APP} {READS} --clients 1024")(build)
+    return Figure(1 / (0.1 / write.value + 0.9 / read.value))
+
+
+def reads() -> Iterator[Row]:
+    for count in ENDS:
+        load = f"{READS} --clients {count}"
+        app = bench(f"{APP} {load}")
+        node = Reference("a `Node`", bench(f"{NODE} {load}"), 0.8)
+        yield Row("`App`: reads", clients(count), "reads/s", app, node)
+
+        remote = bench(f"{APP} {load} --remote")
+        local = Reference("local", app, 0.6)
+        yield Row("`App`: remote reads", clients(count), "reads/s", remote, local)
+
+    mix = bench(f"{APP} --reads 90", syncs_per_command=0.08)
+    pure = Reference("each alone", implied_by_pure_loads, 0.6)
+    yield Row("`App`: reads", "1,024 clients, 10 % writes", "requests/s", mix, pure)
+
+
+def tables() -> Iterator[Row]:
+    for count, entries in [(1, 1000), (1024, 100_000)]:
+        name = f"{clients(count)}, {entries:,} rows"
+        load = f"--clients {count} --keys uniform"
+        for feature, unit, flags, request in [
+            ("writes", "writes/s", "", "write"),
+            ("lookups", "reads/s", READS, "lookup"),
+            ("stale lookups", "reads/s", STALE, "stale-lookup"),
+        ]:
+            ours = bench(f"{TABLES} {load} {flags}", 1, entries)
+            hiqlite = libraries.hiqlite(f"{load} --request {request}", entries)
+            app = Reference("an `App`", bench(f"{APP} {load} {flags}", 1, entries), 0.25)
+            yield Row(f"Tables: {feature}", name, unit, ours, hiqlite, app)
+
+        local = Reference("local", bench(f"{TABLES} {load} {READS}", 1, entries), 0.6)
+        remote = bench(f"{TABLES} {load} {READS} --remote", 1, entries)
+        yield Row("Tables: remote lookups", name, "reads/s", remote, local)
+
+
+def indexes() -> Iterator[Row]:
+    for entries in (10_000, 300_000):
+        ours = bench(f"{APP} --state indexed --keys uniform", 2, entries)
+        plain = Reference("no index, keys in order", bench(TABLES, 2, entries), 0.25)
+        name = f"1,024 clients, {entries:,} rows"
+        yield Row("Tables: writes with two indexes", name, "writes/s", ours, plain)
+
+
+def longest(arguments: str, length: float, entries: int) -> Load:
+    def load(build: Build) -> Figure:
+        row = report(build, arguments, length, entries)["rows"][0]
+        return Figure(row["latency"]["max"] / 1e3, fault=figure(row).fault)
+
+    return load
+
+
+def large_states() -> Iterator[Row]:
+    # Long enough for a snapshot of an `App`.
+    length = 8
+    pause = limit("50 ms", 50, 1)
+    for kind, state, target in [
+        ("`App`", APP, 0.5),
+        ("`App` that forks", f"{APP} --state rpds", 0.5),
+        ("Tables", TABLES, 0.25),
+    ]:
+        arguments = f"{state} --keys uniform"
+        for entries, seconds in [(10_000, 2), (MILLION, length)]:
+            name = f"1,024 clients, {entries:,} records"
+            ours = longest(arguments, seconds, entries)
+            yield Row(f"{kind}: longest answer", name, MILLISECONDS, ours, pause)
+
+        small = Reference("10,000 records", bench(arguments, 2, 10_000), target)
+        yield Row(f"{kind}: writes", name, "writes/s", bench(arguments, length, MILLION), small)
+
+
+def groups() -> Iterator[Row]:
+    def many(count: int, **costs_max: float) -> Load:
+        return lambda build: bench(f"{NODE} --groups {build.size(count)}", 1, 0, **costs_max)(build)
+
+    one = Reference("1 group", many(1), 0.25)
+    shared_syncs = many(256, syncs_per_command=0.08, udp_sends_per_command=0.2)
+    yield Row("Groups: writes", "1,024 clients, 256 groups", "writes/s", shared_syncs, one)
+    yield Row("Groups: writes", "1,024 clients, 1,000 groups", "writes/s", many(1000), one)
+
+
+def distance() -> Iterator[Row]:
+    feature = "`Node`: writes, 20 ms apart"
+    follower = bench(f"{FAR} --clients 1 --at 1", syncs_per_command=4)
+    leader = Reference("at the leader", bench(f"{FAR} --clients 1"), 0.8)
+    yield Row(feature, "1 client at a follower", "writes/s", follower, leader)
+
+    large = bench(f"{FAR} --groups 1 --clients 256 --warm-up 1 --payload 65536")
+    window = limit("1 MiB per round trip", 16 / 0.020, 1.1)
+    yield Row(feature, "256 clients, 64 KiB", "writes/s", large, window)
+
+
+def failover() -> Iterator[Row]:
+    def silence(count: int) -> Load:
+        arguments = f"{NODE} --fault kill-leader --clients {count} --warm-up 0.1 --seconds 2"
+        return lambda build: Figure(report(build, arguments)["dip"]["silence_ms"])
+
+    timeout = limit("the election timeout", 750, 1)
+    for count in ENDS:
+        yield Row("`Node`: failover", clients(count), MILLISECONDS, silence(count), timeout)
+
+
+def overload() -> Iterator[Row]:
+    def part(arguments: str, index: int) -> Load:
+        arguments = f"{APP} --overload 3 --in-flight 1000000 {arguments}"
+        return lambda build: figure(report(build, arguments)["rows"][index], may_fail=True)
+
+    for name, arguments, target in [
+        ("cheap commands", "", 0.8),
+        ("cheap commands, `queue_delay_max`", "--queue-delay-max 20", 0.8),
+        # The queue takes longer than a request's timeout to settle.
+        ("commands of 20 ms", "--command-micros 20000 --clients 16 --warm-up 6 --seconds 2", 0.9),
+    ]:
+        peak = Reference("the peak", part(arguments, 0), target)
+        yield Row("`App`: 3 times the peak load", name, "writes/s", part(arguments, 1), peak)
+
+
+def sections() -> list[Section]:
+    requests = [*writes(), *reads()]
+    others = (tables, indexes, large_states, groups, distance, failover, overload)
+    return [requests, *(list(rows()) for rows in others)]

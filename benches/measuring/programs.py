@@ -1,129 +1,119 @@
 """Finds and runs the programs of a build."""
 
 import argparse
+import contextlib
+import functools
 import json
-import math
 import os
+import shutil
 import subprocess
-import sys
 import tempfile
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Hashable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from .tables import Table
+P = ParamSpec("P")
+T = TypeVar("T")
 
-
-def milliseconds(latency: dict[str, float] | None, statistic: str) -> float | None:
-    return latency[statistic] / 1e3 if latency else None
-
-
-# The columns that come from a row of `bench --json`.
-COLUMNS: dict[str, Callable[[Any], float | None]] = {
-    "Per second": lambda row: row["answers_per_second"],
-    "MB/s": lambda row: row["answers_per_second"] * row["payload"] / 1e6,
-    "p50 ms": lambda row: milliseconds(row["writes"] or row["reads"], "p50"),
-    "p99 ms": lambda row: milliseconds(row["writes"] or row["reads"], "p99"),
-    "Longest ms": lambda row: milliseconds(row["writes"] or row["reads"], "max"),
-    "Write p50 ms": lambda row: milliseconds(row["writes"], "p50"),
-    "Read p50 ms": lambda row: milliseconds(row["reads"], "p50"),
-    "CPU µs": lambda row: row["processor_us"],
-    "Allocations": lambda row: row.get("allocations_per_answer"),
-    "Per slot": lambda row: (row["costs"] or {}).get("commands_per_batch"),
-    "Fsyncs": lambda row: (row["costs"] or {}).get("syncs_per_command"),
-    "Fsyncs per write": lambda row: COLUMNS["Fsyncs"](row),
-    "Frames": lambda row: (row["costs"] or {}).get("frames_per_command"),
-    "UDP sends": lambda row: (row["costs"] or {}).get("udp_sends_per_command"),
-    "Elections": lambda row: (row["delays"] or {}).get("elections"),
-    "Busy or failed": lambda row: row["errors"],
-    "Failed": lambda row: row["errors"],
-}
+# The longest that one program or one wait may take.
+STEP_SECONDS_MAX = 120
 
 
-class UsageError(RuntimeError):
-    """A program refused its arguments."""
-
-
-def run(*command: object, timeout: int = 180, **variables: str) -> str:
-    """Runs a program and returns its output."""
-    words = list(map(str, command))
-    done = subprocess.run(
-        words,
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=timeout,
-        env=os.environ | variables,
-    )
-    if done.returncode:
-        kind = UsageError if done.returncode == 2 else RuntimeError
-        raise kind(f"{' '.join(words)} failed: {done.stderr.strip()}")
-    return done.stdout
-
-
-def find(*paths: Path) -> str:
-    for path in paths:
-        if path.is_file():
-            return str(path.resolve())
-    raise RuntimeError(f"{paths[0]} is missing: see --help for how to build it")
+class Missing(Exception):
+    """A program is not installed, or the baseline's lacks an option."""
 
 
 class Build:
-    """Runs the programs of one build."""
+    """The programs of one build, and the servers and results that its rows share."""
 
     def __init__(self, options: argparse.Namespace, *, is_baseline: bool) -> None:
+        self.options = options
         self.is_baseline = is_baseline
-        self.programs: Path = options.baseline if is_baseline else options.programs
-        self.peers: Path = options.peers
-        self.hiqlite: Path = options.hiqlite
-        self.dir: Path = options.dir
-        self.seconds: int = options.seconds
-        # The servers of both builds can run at once.
-        self.first_port = 24900 if is_baseline else 24700
+        self.seconds: float = options.seconds
+        self.results: dict[Hashable, Any] = {}
+        self.cleanup = contextlib.ExitStack()
+
+    @contextlib.contextmanager
+    def section(self) -> Iterator[None]:
+        """Forgets the results, stops the servers and deletes their files afterwards."""
+        self.results = {}
+        with self.cleanup:
+            yield
 
     def program(self, name: str) -> str:
-        return find(self.programs / name, self.programs / "examples" / name)
+        return find(
+            Path(self.options.baseline if self.is_baseline else self.options.programs, name)
+        )
 
-    def timeout(self, length: int) -> int:
-        """Returns the seconds that a program may take for its setup and its loads."""
-        return 180 + 7 * self.seconds * length
+    def size(self, count: int) -> int:
+        return max(1, count // int(self.options.shrink))
 
-    def minute(self) -> int:
-        """Returns the least `length` of a run that lasts a minute."""
-        return math.ceil(60 / self.seconds)
+    def scratch(self) -> Path:
+        directory = tempfile.TemporaryDirectory(prefix="measure-", dir=self.options.dir)
+        return Path(self.cleanup.enter_context(directory)).resolve()
 
-    def bench(self, arguments: str, length: int = 1) -> Any:
-        """Returns the JSON report of a run of `length` times the usual duration."""
-        with tempfile.TemporaryDirectory(dir=self.dir) as scratch:
-            report = Path(scratch, "report.json")
-            run(
-                self.program("bench"),
-                "--dir",
-                scratch,
-                "--json",
-                report,
-                "--payload",
-                256,
-                "--seconds",
-                self.seconds * length,
-                *arguments.split(),
-                timeout=self.timeout(length),
-            )
-            return json.loads(report.read_text())
+    def patience(self) -> float:
+        """Returns the seconds that the next step may take."""
+        left = float(self.options.deadline) - time.monotonic()
+        if left <= 0:
+            raise TimeoutError("the run is out of time")
+        return min(left, STEP_SECONDS_MAX + 20 * self.seconds)
 
-    def rows(self, arguments: str, names: list[str], columns: list[str], length: int = 1) -> Table:
-        """Runs `bench`. Returns no rows if this is a baseline that lacks the arguments."""
+    def run(self, *command: object, **variables: str) -> str:
+        """Runs a program and returns its output."""
+        words = list(map(str, command))
+        name = Path(words[0]).name
         try:
-            rows = self.bench(arguments, length)["rows"]
-        except UsageError:
-            if not self.is_baseline:
-                raise
-            print(f"skipped: the baseline refuses {arguments}", file=sys.stderr)
-            return {}
+            done = subprocess.run(
+                words,
+                check=False,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=self.patience(),
+                env=os.environ | variables,
+            )
+        except subprocess.TimeoutExpired:
+            raise TimeoutError(f"{name} did not end in time") from None
 
-        if not all(row["answers_per_second"] for row in rows):
-            raise RuntimeError(f"a load got no answer in time: {arguments}")
-        return {
-            name: {column: COLUMNS[column](row) for column in columns}
-            for name, row in zip(names, rows, strict=True)
-        }
+        if done.returncode == 2 and self.is_baseline:
+            raise Missing(f"{name} lacks an option")
+        if done.returncode:
+            raise RuntimeError(f"{name} failed: {(done.stderr or done.stdout).strip()[-300:]}")
+        return done.stdout
+
+    def report(self, bench: str, arguments: str, length: float = 1, **variables: str) -> Any:
+        """Runs `bench` for `length` times the usual duration, and returns its JSON."""
+        path = self.scratch() / "report.json"
+        seconds = max(0.1, self.seconds * length)
+        self.run(bench, "--json", path, "--seconds", seconds, *arguments.split(), **variables)
+        return json.loads(path.read_text())
+
+
+def find(program: Path | str) -> str:
+    """Returns the path of a program, which may also be on the PATH."""
+    path = shutil.which(program)
+    if not path:
+        raise Missing(f"{Path(program).name} is missing")
+    return os.path.abspath(path)
+
+
+def shared(function: Callable[Concatenate[Build, P], T]) -> Callable[Concatenate[Build, P], T]:
+    """Calls `function` once per section for the same arguments, even if it fails."""
+
+    @functools.wraps(function)
+    def once(build: Build, /, *arguments: P.args, **named: P.kwargs) -> T:
+        key = (function, arguments, tuple(named.items()))
+        if key not in build.results:
+            try:
+                build.results[key] = function(build, *arguments, **named)
+            except Exception as error:
+                build.results[key] = error
+                raise
+
+        if isinstance(result := build.results[key], Exception):
+            raise result
+        return cast(T, result)
+
+    return once

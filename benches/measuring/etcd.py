@@ -1,0 +1,149 @@
+"""The rows beside etcd: `consistent-core`, and the feed. The same `bench` loads every store."""
+
+import dataclasses
+import json
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from . import nodes
+from .processes import Cluster, Server, address, request
+from .programs import Build, find, shared
+from .rows import MILLISECONDS, Figure, Reference, Row, Section, clients
+
+OURS = "consistent-core"
+ETCD = "etcd"
+WARM_UP_SECONDS = 0.5
+
+
+def serves(server: Server) -> bool:
+    return bool(request(server.port, "/v3/kv/range", '{"key": "AA=="}'))
+
+
+def leads(server: Server) -> bool:
+    status = json.loads(request(server.port, "/v3/maintenance/status", "{}"))
+    return bool(status["header"]["member_id"] == status["leader"])
+
+
+def load_generator(build: Build) -> str:
+    return find(Path(build.options.programs, "bench"))
+
+
+@shared
+def store(build: Build, name: str, entries: int) -> Cluster:
+    """Starts three members with the same flags for either store, and stores the keys."""
+    program = [find(build.options.etcd)] if name == ETCD else [build.program(name), "run"]
+    cluster = Cluster(build)
+    members = ",".join(f"m{each.port}=http://{each.peer}" for each in cluster.servers)
+    for server in cluster.servers:
+        url = f"http://{address(server.port)}"
+        flags = {
+            "name": f"m{server.port}",
+            "data-dir": server.dir,
+            "listen-client-urls": url,
+            "advertise-client-urls": url,
+            "listen-peer-urls": f"http://{server.peer}",
+            "initial-advertise-peer-urls": f"http://{server.peer}",
+            "initial-cluster": members,
+            "quota-backend-bytes": 8 << 30,
+            "log-level": "error",
+        }
+        server.command = program + [f"--{flag}={value}" for flag, value in flags.items()]
+        server.start()
+
+    cluster.until(name, lambda: all(map(serves, cluster.servers)))
+    first = address(cluster.servers[0].port)
+    fill = f"--etcd {first} --entries {build.size(entries)} --payload 256 --clients 1 --warm-up 0.1"
+    build.report(load_generator(build), fill, 0)
+    return cluster
+
+
+@shared
+def bench(build: Build, name: str, entries: int, arguments: str) -> Figure:
+    """A lone client uses the leader, and several use all members."""
+    cluster = store(build, name, entries)
+    is_lone = "--clients 1 " in f"{arguments} "
+    servers = filter(leads, cluster.servers) if is_lone else cluster.servers
+    arguments += f" --etcd {','.join(address(server.port) for server in servers)}"
+    arguments += f" --entries {build.size(entries)} --keys uniform --payload 256"
+
+    cpu_before = cluster.cpu_seconds()
+    report = build.report(load_generator(build), f"{arguments} --warm-up {WARM_UP_SECONDS}")
+    row = report["rows"][-1]
+    cores = (cluster.cpu_seconds() - cpu_before) / (row["seconds"] + WARM_UP_SECONDS)
+
+    figure = nodes.figure(row)
+    return dataclasses.replace(figure, per_cpu_second=figure.value / cores if cores else None)
+
+
+def snapshot(build: Build, name: str, entries: int) -> Figure:
+    cluster = store(build, name, entries)
+    etcdctl = find(Path(find(build.options.etcd)).with_name("etcdctl"))
+    command = [etcdctl, "--endpoints", address(cluster.servers[0].port), "snapshot", "save"]
+    path = build.scratch() / "snapshot"
+    return cluster.timed(build.size(entries), lambda: build.run(*command, path))
+
+
+def restart(build: Build, name: str, entries: int) -> Figure:
+    """Kills a follower, and times its start until it answers a linearizable read."""
+    cluster = store(build, name, entries)
+    follower = next(server for server in cluster.servers if not leads(server))
+    follower.kill()
+
+    begin = time.monotonic()
+    follower.start()
+    cluster.until(name, lambda: serves(follower))
+    return Figure(1e3 * (time.monotonic() - begin))
+
+
+def row(feature: str, size: str, unit: str, load: Callable[..., Figure], target: float = 2) -> Row:
+    peer = Reference(ETCD, partial(load, name=ETCD), target)
+    return Row(f"`{OURS}`: {feature}", size, unit, partial(load, name=OURS), peer)
+
+
+def requests() -> Iterator[Row]:
+    busy = "--clients 256 --links 6"
+    for feature, size, unit, arguments, target in [
+        ("reads", "1 client", "reads/s", "--reads 100 --clients 1", 2),
+        ("reads", "256 clients", "reads/s", f"--reads 100 {busy}", 2),
+        ("lists", "1 client, 100 keys", "keys/s", "--reads 100 --clients 1 --together 100", 2),
+        ("lists", "4 clients, 4,000 keys", "keys/s", "--reads 100 --clients 4 --together 4000", 2),
+        ("puts", "1 client", "puts/s", "--clients 1", 1.3),
+        ("puts", "256 clients", "puts/s", busy, 2.5),
+        ("transactions", "1 client, 2 keys", "keys/s", "--clients 1 --together 2", 1.3),
+        ("transactions", "256 clients, 16 keys", "keys/s", f"{busy} --together 16", 2),
+    ]:
+        yield row(feature, size, unit, partial(bench, entries=100_000, arguments=arguments), target)
+
+
+def whole_store(entries: int) -> Section:
+    size = f"{entries:,} keys"
+    return [
+        row("`snapshot save`", size, "keys/s", partial(snapshot, entries=entries)),
+        row("restart", size, MILLISECONDS, partial(restart, entries=entries)),
+    ]
+
+
+def without_latency(load: Callable[..., Figure]) -> Callable[..., Figure]:
+    """A consumer's times are those between two deliveries."""
+    return lambda *build, **named: dataclasses.replace(
+        load(*build, **named), p50_ms=None, p99_ms=None
+    )
+
+
+def feeds() -> Iterator[Row]:
+    for count in (1, 100, 1000):
+        size = clients(count).replace("client", "consumer")
+        arguments = f"--clients 64 --consumers {count}"
+        watch = without_latency(partial(bench, entries=1000, arguments=arguments))
+        watches = row("watches", size, "deliveries/s", watch)
+        yield watches
+
+        for feature, flag in [("`App`: feed", ""), ("`App`: remote feed", "--remote")]:
+            feed = without_latency(nodes.bench(f"{nodes.APP} {arguments} {flag}"))
+            yield Row(feature, size, watches.unit, feed, watches.beside)
+
+
+def sections() -> list[Section]:
+    return [list(requests()), whole_store(10_000), whole_store(200_000), list(feeds())]

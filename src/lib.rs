@@ -88,6 +88,8 @@ pub use bytes::Bytes;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::app::{App, Context};
+#[doc(inline)]
+pub use crate::low_level::node::FeedPosition;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::TestCluster;

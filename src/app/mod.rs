@@ -4,6 +4,7 @@
 //! machine takes an `App` too.
 
 mod context;
+pub(crate) mod feed;
 mod footprint;
 pub(crate) mod image;
 pub(crate) mod inspect;

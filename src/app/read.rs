@@ -5,6 +5,7 @@ use core::fmt;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use paxos_core::ids::Slot;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
@@ -19,6 +20,9 @@ use crate::types::request::Consistency;
 
 /// Marks a [`Failure::Unread`] on the wire, whose released format has only a text.
 const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
+
+/// Precedes a query that also asks for its state's slot. No CBOR item begins with it.
+const WITH_SLOT: u8 = 0xff;
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
 /// Code in the node's own process reads with a closure instead.
@@ -94,21 +98,34 @@ impl<A> Read<A> {
         Some(Self(Source::Remote(ByteString(revised))))
     }
 
-    pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
+    /// Returns a query whose answer is a pair: the slot of its state, and the answer to this one.
+    pub(crate) fn with_slot(&self) -> Self {
+        let Source::Remote(ByteString(query)) = &self.0 else { unreachable!("it is a query") };
+        Self(Source::Remote(ByteString([&[WITH_SLOT], &query[..]].concat())))
+    }
+
+    /// Answers from `state`, which has exactly the commands through `slot`.
+    pub(crate) fn answer(&self, state: &A, slot: Slot, queries: &QueryHandler<A>) -> Answer {
         match &self.0 {
             Source::Local(read) => read.run(state),
-            Source::Remote(query) => Answer::of(queries.answer(state, &query.0)),
+            Source::Remote(ByteString(query)) => match &query[..] {
+                [WITH_SLOT, query @ ..] => {
+                    let answer = Answer::of(queries.answer(state, query));
+                    Answer::new(cbor::encode_one_way(&(slot.number(), answer)))
+                }
+                query => Answer::of(queries.answer(state, query)),
+            },
         }
     }
 
     /// Makes this read enter `span`, on whichever thread answers it.
     #[cfg(feature = "tables")]
-    pub(crate) fn in_span(self, span: tracing::Span, queries: QueryHandler<A>) -> Self
+    pub(crate) fn in_span(self, span: tracing::Span, slot: Slot, queries: QueryHandler<A>) -> Self
     where
         A: 'static,
     {
         Self(Source::Local(Arc::new(move |state: &A| {
-            span.in_scope(|| self.answer(state, &queries))
+            span.in_scope(|| self.answer(state, slot, &queries))
         })))
     }
 }

@@ -38,6 +38,8 @@ pub struct Replicated<A> {
     state: Arc<RwLock<A>>,
     /// The slot of the last batch since a restore, or zero. Changed only under the write lock.
     slot: Arc<AtomicU64>,
+    /// The slot of the last batch or restored snapshot.
+    changed: Slot,
     /// The highest clock of any applied batch.
     clock: LogClock,
     level: u32,
@@ -55,6 +57,7 @@ impl<A: App> Replicated<A> {
         Self {
             state: Arc::new(RwLock::new(state)),
             slot: Arc::default(),
+            changed: Slot::ZERO,
             clock: LogClock::default(),
             level: 0,
             host_level: None,
@@ -152,6 +155,7 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
+        self.changed = batch.slot;
         self.clock = self.clock.max(batch.clock);
         let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
@@ -163,7 +167,7 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn query(&self, read: Read<A>) -> Answer {
-        read.answer(&self.state(), &self.queries)
+        read.answer(&self.state(), self.changed, &self.queries)
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {
@@ -230,7 +234,7 @@ impl<A: App> StateMachine for Replicated<A> {
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }
 
-    async fn restore(&mut self, _: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+    async fn restore(&mut self, at: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
         let mut image = Vec::new();
         while let Some(chunk) = from.next().await {
             image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
@@ -248,6 +252,7 @@ impl<A: App> StateMachine for Replicated<A> {
             Ok(clock)
         };
         self.clock = on_thread(replace).await.map_err(SnapshotError::Io)?;
+        self.changed = at;
         Ok(())
     }
 }

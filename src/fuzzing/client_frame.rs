@@ -114,6 +114,7 @@ pub fn seeds() -> Seeds {
         replica: ReplicaId::new(2),
         leader: Some(ReplicaId::new(3)),
         can_route: false,
+        has_feeds: false,
         is_outdated: true,
     };
 

@@ -6,6 +6,7 @@ use core::fmt::Debug;
 use core::marker::PhantomData;
 use std::sync::Arc;
 
+use paxos_core::ids::Slot;
 use paxos_core::sim::Rng;
 use paxos_core::sim::linear::Specification;
 use serde::{Serialize, de::DeserializeOwned};
@@ -283,7 +284,7 @@ impl<S, C: Debug, R: Debug> Specification for Replay<S, C, R> {
 
     fn step(&self, &at: &usize, call: &Self::Call, told: Option<&Self::Reply>) -> Option<usize> {
         let Question::Query(read) = call else { return Some(at + 1) };
-        let answer = read.answer(self.0.get(at)?, &app::QueryHandler::new());
+        let answer = read.answer(self.0.get(at)?, Slot::ZERO, &app::QueryHandler::new());
         told.is_none_or(|told| matches!(told, Answer::Answer(told) if *told == answer))
             .then_some(at)
     }

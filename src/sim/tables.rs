@@ -233,7 +233,7 @@ impl<A: TableApp> StateMachine for TablesInMemory<A> {
     }
 
     async fn query(&self, read: Read<View>) -> Answer {
-        read.answer(&self.tx, &QueryHandler::new())
+        read.answer(&self.tx, self.tx.state.slot, &QueryHandler::new())
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {

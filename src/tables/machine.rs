@@ -279,7 +279,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
             is_error_reply: |reply| !matches!(reply.value(), Ok(Ok(_))),
             describe_error: Self::describe_error,
             query_beside: Self::query_beside,
-            query_in_span: |tables, read, span| read.in_span(span, tables.queries.clone()),
+            query_in_span: |tables, read, span| {
+                read.in_span(span, tables.applied(), tables.queries.clone())
+            },
             untyped: |tables| tables,
             untyped_mut: |tables| tables,
         };

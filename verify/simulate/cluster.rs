@@ -301,6 +301,18 @@ mod tests {
         assert!(outcome.steps.is_empty());
     }
 
+    #[test]
+    fn follower_of_a_feed_sees_exactly_the_applied_commands() {
+        let arguments = ClusterArguments::default();
+        let compares = |seed| {
+            let outcome = arguments.simulation().run_seed(seed, &arguments.options());
+            assert!(outcome.broken.is_none(), "{outcome}");
+            outcome.coverage.events > 0
+        };
+        // These seeds have a follower. It needs an app, which a state machine on disk is not.
+        assert!((1..80).step_by(8).any(compares), "no event is compared");
+    }
+
     fn assert_lost_disks_need(remedy: &str, seed: u64) {
         let mut options = Options::default();
         options.actions = vec![Action::LoseDisk];

@@ -86,8 +86,12 @@ impl<C: 'static> AppliedStream<C> {
     ///
     /// Cancel safe: no slot is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<AppliedSlot<C>, StreamEnd> {
-        let (slot, value) = self.next_value().await?;
-        self.decode(slot, &value, &[])
+        loop {
+            if let Some((slot, value)) = self.pop_loaded() {
+                return self.decode(slot, &value, &[]);
+            }
+            self.load_page().await?;
+        }
     }
 
     /// Returns the slot that the stream yields next.
@@ -95,15 +99,12 @@ impl<C: 'static> AppliedStream<C> {
         self.next
     }
 
-    /// Waits for the next applied slot and returns it undecoded. Cancel safe.
-    pub(super) async fn next_value(&mut self) -> Result<(Slot, Value), StreamEnd> {
-        while self.page.is_empty() {
-            self.load_page().await?;
-        }
-        let value = self.page.pop_front().expect("the page is not empty");
+    /// Returns the next slot of the loaded page, undecoded.
+    pub(super) fn pop_loaded(&mut self) -> Option<(Slot, Value)> {
+        let value = self.page.pop_front()?;
         let slot = self.next;
         self.next = slot.next();
-        Ok((slot, value))
+        Some((slot, value))
     }
 
     /// Converts this into a [`Stream`], which ends after the first error.
@@ -116,7 +117,8 @@ impl<C: 'static> AppliedStream<C> {
         })
     }
 
-    async fn load_page(&mut self) -> Result<(), StreamEnd> {
+    /// Waits for the next page, which may be empty. Cancel safe.
+    pub(super) async fn load_page(&mut self) -> Result<(), StreamEnd> {
         if self.page_rx.is_none() {
             let next = self.next;
             let mut stopped = self.shared.stopped.subscribe();

@@ -1,4 +1,5 @@
-//! A stream of the commands that the state machine applied, read from the replica's log.
+//! A stream of the commands that the state machine applied, read from the replica's log or from a
+//! change feed. A node serves a feed from such a stream of its log.
 //!
 //! # Invariants
 //!
@@ -11,11 +12,14 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+#[cfg(feature = "service")]
+use futures::future::BoxFuture;
 use futures::stream::{self, Stream};
 use paxos_core::ids::{LogClock, Slot};
+use paxos_core::value::Value;
 
-use crate::low_level::node::Node;
 use crate::low_level::node::applied_stream::{AppliedSlot, AppliedStream};
+use crate::low_level::node::{FeedPosition, Node, NodeIdentity};
 use crate::runtime::shared::Shared;
 use crate::types::error::StreamEnd;
 use crate::types::machine::{Batch, StateMachine};
@@ -34,15 +38,17 @@ pub struct AppliedCommand<C> {
     pub index: usize,
     /// The log's clock in this slot, as in [`Batch::clock`].
     pub clock: LogClock,
-    /// The command.
+    /// The command or, in a change feed, the event that the node has selected for it.
     pub command: C,
     /// Whether a `TableApp` returned an error for it or refused it, so that it changed nothing.
     /// `None` if the state on disk included it when this node started: replies are not stored.
     pub is_error: Option<bool>,
+    /// The position after this command, from which a change feed resumes.
+    pub position: FeedPosition,
 }
 
 /// The commands that a node applies, in order and each exactly once. Created by
-/// [`Node::commands`] or [`Node::commands_from`].
+/// [`Node::commands`] or [`Node::commands_from`], or for any group's change feed by `Group::feed`.
 ///
 /// Duplicates from retries, and other commands that never reached the state machine, are left out.
 /// The stream reads the log, so a slow reader does not delay the node.
@@ -69,20 +75,41 @@ pub struct AppliedCommand<C> {
 /// # }
 /// ```
 pub struct CommandStream<C> {
+    source: Source<C>,
+    position: FeedPosition,
+    ended: Option<StreamEnd>,
+}
+
+enum Source<C> {
+    Log(Box<LogReader<C>>),
+    #[cfg(feature = "service")]
+    Feed(Box<dyn Feed<C>>),
+}
+
+/// The events of a change feed, a page at a time.
+#[cfg(feature = "service")]
+pub(crate) trait Feed<E>: Send + Sync {
+    /// Waits for the next page, which may be empty. Cancel safe.
+    fn load(&mut self) -> BoxFuture<'_, Result<(), StreamEnd>>;
+
+    /// Takes the page's next event, and advances `position`.
+    fn pop(&mut self, position: &mut FeedPosition) -> Result<Option<AppliedCommand<E>>, StreamEnd>;
+}
+
+struct LogReader<C> {
     shared: Arc<Shared>,
     slots: AppliedStream<C>,
     /// The rest of the current slot.
     ready: VecDeque<AppliedCommand<C>>,
     /// That slot, if its outcomes may be those of this replica alone. Rule H22.
     unconfirmed: Option<Slot>,
-    ended: Option<StreamEnd>,
     /// Keeps the replica from skipping a backlog, which would end the stream. Rule N18.
     _token: Arc<()>,
 }
 
 impl<C> fmt::Debug for CommandStream<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CommandStream").field("slots", &self.slots).finish_non_exhaustive()
+        f.debug_struct("CommandStream").field("position", &self.position).finish_non_exhaustive()
     }
 }
 
@@ -105,14 +132,17 @@ impl<M: StateMachine> Node<M> {
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
         let shared = self.shared();
         let slots = self.applied_from(slot);
-        CommandStream {
+        let NodeIdentity { cluster, group, .. } = self.identity;
+        let position =
+            FeedPosition { cluster, group, recoveries: 0, slot: slots.position(), index: 0 };
+        let reader = LogReader {
             _token: Arc::clone(&shared.stream_token),
             shared,
             slots,
             ready: VecDeque::new(),
             unconfirmed: None,
-            ended: None,
-        }
+        };
+        CommandStream { source: Source::Log(Box::new(reader)), position, ended: None }
     }
 }
 
@@ -132,6 +162,11 @@ async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
 }
 
 impl<C: 'static> CommandStream<C> {
+    #[cfg(feature = "service")]
+    pub(crate) fn of_feed(feed: Box<dyn Feed<C>>, position: FeedPosition) -> Self {
+        Self { source: Source::Feed(feed), position, ended: None }
+    }
+
     /// Waits for the next applied command.
     ///
     /// # Errors
@@ -143,21 +178,37 @@ impl<C: 'static> CommandStream<C> {
     ///
     /// Cancel safe: no command is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<AppliedCommand<C>, StreamEnd> {
-        loop {
-            if let Some(slot) = self.unconfirmed {
-                if let Err(end) = until_confirmed(&self.shared, slot).await {
-                    self.ready.clear();
-                    self.ended = Some(end);
-                }
-                self.unconfirmed = None;
+        while self.ended.is_none() {
+            match self.next_loaded().await {
+                Ok(Some(command)) => return Ok(command),
+                Ok(None) => self.ended = self.load().await.err(),
+                Err(end) => self.ended = Some(end),
             }
-            if let Some(command) = self.ready.pop_front() {
-                return Ok(command);
-            }
-            if let Some(end) = &self.ended {
-                return Err(end.clone());
-            }
-            self.ended = self.read_slot().await.err();
+        }
+        Err(self.ended.clone().expect("the stream has ended"))
+    }
+
+    /// Returns the position after all that the stream has yielded, from which a change feed resumes.
+    /// While [`next`](Self::next) waits, it also moves past the commands that a feed hides.
+    pub fn position(&self) -> FeedPosition {
+        self.position
+    }
+
+    /// Waits for the next page. Call it only when the last one is used up. Cancel safe.
+    pub(crate) async fn load(&mut self) -> Result<(), StreamEnd> {
+        match &mut self.source {
+            Source::Log(reader) => reader.load().await,
+            #[cfg(feature = "service")]
+            Source::Feed(feed) => feed.load().await,
+        }
+    }
+
+    /// Returns the next command of the loaded page, if it has another. Cancel safe.
+    pub(crate) async fn next_loaded(&mut self) -> Result<Option<AppliedCommand<C>>, StreamEnd> {
+        match &mut self.source {
+            Source::Log(reader) => reader.pop(&mut self.position).await,
+            #[cfg(feature = "service")]
+            Source::Feed(feed) => feed.pop(&mut self.position),
         }
     }
 
@@ -170,24 +221,52 @@ impl<C: 'static> CommandStream<C> {
             Some((item, rest))
         })
     }
+}
 
-    /// Queues the applied commands of the next slot. Cancel safe.
-    async fn read_slot(&mut self) -> Result<(), StreamEnd> {
+impl<C: 'static> LogReader<C> {
+    async fn load(&mut self) -> Result<(), StreamEnd> {
         // A restored snapshot may be ahead of the log's first slot.
         let first = self.shared.unapplied.first();
         if self.slots.position() < first {
             return Err(StreamEnd::Trimmed { first });
         }
+        self.slots.load_page().await
+    }
 
-        let (slot, value) = self.slots.next_value().await?;
+    /// Takes the next command of the loaded slots, and advances `position`.
+    async fn pop(
+        &mut self,
+        position: &mut FeedPosition,
+    ) -> Result<Option<AppliedCommand<C>>, StreamEnd> {
+        loop {
+            if let Some(slot) = self.unconfirmed {
+                until_confirmed(&self.shared, slot).await?;
+                self.unconfirmed = None;
+            }
+            if let Some(command) = self.ready.pop_front() {
+                *position = command.position;
+                return Ok(Some(command));
+            }
+
+            *position = position.at(self.slots.position(), 0);
+            let Some((_, value)) = self.slots.pop_loaded() else { return Ok(None) };
+            self.queue(*position, &value)?;
+        }
+    }
+
+    /// Queues the applied commands of the slot that begins at `start`.
+    fn queue(&mut self, start: FeedPosition, value: &Value) -> Result<(), StreamEnd> {
+        let slot = start.slot;
         self.unconfirmed = is_unconfirmed(&self.shared, slot).then_some(slot);
         let [omitted, errors] = self.shared.unapplied.positions(slot)?;
-        if let AppliedSlot::Batch(batch) = self.slots.decode(slot, &value, &omitted)? {
+        if let AppliedSlot::Batch(batch) = self.slots.decode(slot, value, &omitted)? {
             let Batch { clock, commands, .. } = batch;
+            let count = commands.len();
             let is_known = self.shared.included.get().is_none_or(|included| slot > *included);
             let applied = |(index, command)| {
                 let is_error = is_known.then(|| errors.binary_search(&index).is_ok());
-                AppliedCommand { slot, index, clock, command, is_error }
+                let position = start.after(slot, index, index + 1 == count);
+                AppliedCommand { slot, index, clock, command, is_error, position }
             };
             self.ready.extend(commands.into_iter().enumerate().map(applied));
         }

@@ -48,6 +48,7 @@ const WELCOME: Welcome = Welcome {
     replica: ReplicaId::new(2),
     leader: Some(ReplicaId::new(1)),
     can_route: false,
+    has_feeds: false,
     is_outdated: false,
 };
 

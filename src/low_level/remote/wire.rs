@@ -42,7 +42,9 @@ const FEATURE_ROUTE: u32 = 4;
 const FEATURE_VERSIONS: u32 = 8;
 /// The bit of a [`Welcome`]'s features that announces [`Request::patience`].
 const FEATURE_PATIENCE: u32 = 16;
-/// The number of a link's unanswered [`Operation::Wait`]s that do not count as requests.
+/// The bit of a [`Welcome`]'s features that announces [`Operation::Feed`].
+const FEATURE_FEED: u32 = 64;
+/// The number of a link's unanswered [`Operation::Wait`]s and [`Operation::Feed`]s that do not count as requests.
 pub(crate) const WAITS_MAX: usize = 1024;
 /// The bits that a remote client's session id may use. The others are zero (rule C1).
 pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
@@ -82,8 +84,17 @@ pub(crate) struct Welcome {
     /// Whether the node accepts requests that name a group, and those that
     /// [are versioned](Operation::is_versioned).
     pub(crate) can_route: bool,
+    /// Whether the node accepts [`Operation::Feed`].
+    pub(crate) has_feeds: bool,
     /// Whether the node runs a release before 0.1.8, which accepts no [`Request::patience`].
     pub(crate) is_outdated: bool,
+}
+
+impl Welcome {
+    /// Returns whether the node accepts this operation in a request that names a group.
+    pub(crate) fn routes(self, operation: &Operation) -> bool {
+        if matches!(operation, Operation::Feed(_)) { self.has_feeds } else { self.can_route }
+    }
 }
 
 /// Orders the states of a group, also across its forced recoveries, which may reuse slots.
@@ -110,12 +121,14 @@ pub(crate) enum Operation {
     VersionedRead(Option<Version>, Bytes),
     /// Reports the replica's version once it has reached this one, or shortly before the timeout.
     Wait(Version),
+    /// Waits for the page of a change feed that begins at this position. It is always routed.
+    Feed(Bytes),
 }
 
 impl Operation {
     /// Returns whether the operation changes nothing.
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self, Self::Read(..) | Self::Describe) || self.is_versioned()
+        matches!(self, Self::Read(..) | Self::Describe | Self::Feed(_)) || self.is_versioned()
     }
 
     /// Returns whether the answer has a [`Version`]. Such an operation is always routed.
@@ -126,7 +139,7 @@ impl Operation {
     pub(crate) fn payload_len(&self) -> usize {
         match self {
             Self::Command(_, payload) => payload.bytes.len(),
-            Self::Read(_, query) | Self::VersionedRead(_, query) => query.len(),
+            Self::Read(_, query) | Self::VersionedRead(_, query) | Self::Feed(query) => query.len(),
             Self::Open(..) | Self::Close(_) | Self::Describe | Self::Wait(_) => 0,
         }
     }
@@ -211,8 +224,10 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
         Frame::Welcome(welcome) => {
             let Welcome { cluster, group, frame_max, requests_max, replica, leader, .. } = *welcome;
             let route = if welcome.can_route { FEATURE_ROUTE | FEATURE_VERSIONS } else { 0 };
-            let features =
-                route | if welcome.is_outdated { 0 } else { FEATURE_CLOSE | FEATURE_PATIENCE };
+            let feed = if welcome.has_feeds { FEATURE_FEED } else { 0 };
+            let features = route
+                | feed
+                | if welcome.is_outdated { 0 } else { FEATURE_CLOSE | FEATURE_PATIENCE };
             put_greeting(out, 2, replica.number(), frame_max, features, cluster, group);
             out.put_u32_le(requests_max);
             out.put_u16_le(u16::from(leader.is_some()));
@@ -326,6 +341,10 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         Operation::Wait(version) => {
             put_request_head(out, 4, 7, request);
             put_version(out, *version);
+        }
+        Operation::Feed(position) => {
+            put_request_head(out, 4, 8, request);
+            out.put_slice(position);
         }
     }
 }
@@ -447,6 +466,7 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
             let operation = Operation::Wait(version(rest)?);
             whole(rest, request(operation))
         }
+        (4, 8) if is_routed => Ok(request(Operation::Feed(core::mem::take(rest)))),
         (4, detail) => {
             let argument = u64::from_le_bytes(take(rest)?);
             let consistency = match (detail, argument) {
@@ -508,6 +528,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
         replica,
         leader,
         can_route: features & FEATURE_ROUTE != 0,
+        has_feeds: features & FEATURE_FEED != 0,
         is_outdated: features & FEATURE_PATIENCE == 0,
     };
     Ok(Frame::Welcome(welcome))

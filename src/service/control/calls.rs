@@ -20,6 +20,7 @@ pub(crate) const BACKUPS: u64 = 9;
 pub(crate) const REPAIR: u64 = 10;
 pub(crate) const DAMAGE: u64 = 11;
 pub(crate) const SURVEY: u64 = 12;
+pub(crate) const FEED: u64 = 13;
 
 pub(crate) async fn call(
     switch: &Switch,

@@ -15,6 +15,7 @@ use paxos_core::value::{CommandKind, Level};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::app::feed::Selection;
 use crate::app::{App, Query, QueryHandler, Replicated};
 use crate::low_level::host::{GroupBuilder, Host};
 use crate::low_level::node::Node;
@@ -23,7 +24,7 @@ use crate::operations::admin::Handler;
 use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{Groups, auto_raise, first_level};
-use crate::service::types::AppType;
+use crate::service::types::{AppType, GroupType};
 use crate::settings::{Codec, Settings};
 use crate::types::codec::{Cbor, Postcard};
 use crate::types::error::ClientError;
@@ -114,6 +115,8 @@ pub struct Kinds {
     query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     /// The [`QueryCodec`] of each type of state machine that serves queries.
     query_codecs: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+    /// The change feed of each type of [`Node`] that serves one.
+    pub(crate) feeds: BTreeMap<TypeId, Selection>,
 }
 
 impl fmt::Debug for Kinds {
@@ -241,6 +244,17 @@ impl Kinds {
         M: StateMachine<Query: DeserializeOwned, Answer: Serialize>,
     {
         self.query_codecs.insert(TypeId::of::<M>(), Box::new(QueryCodec::<M>::new()));
+        self
+    }
+
+    /// Serves a change feed of the groups of all kinds that run `T`, as
+    /// [`crate::Service::serve_feed`] does for the main group.
+    pub fn feed<T: GroupType, E: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        select: impl Fn(T::Request) -> Option<E> + Send + Sync + 'static,
+    ) -> Self {
+        let selection = Selection::new::<T::Machine, E>(select);
+        self.feeds.insert(TypeId::of::<Node<T::Machine>>(), selection);
         self
     }
 

@@ -6,8 +6,10 @@
 use core::time::Duration;
 
 use paxos_core::ids::SessionId;
+use serde::de::DeserializeOwned;
 
 use crate::app::Query;
+use crate::low_level::node::{CommandStream, FeedPosition};
 use crate::service::handles::app_client::AppClient;
 use crate::service::handles::app_node::AppNode;
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
@@ -124,6 +126,30 @@ macro_rules! group_calls {
                 query: Q,
             ) -> Changes<Q::Answer> {
                 self.group.query_changes(query)
+            }
+
+            /// Runs a query, and returns the position from which to follow its state. See
+            /// [`Group::query_with_position`].
+            pub async fn query_with_position<Q: Query<A::State>>(
+                &self,
+                query: Q,
+            ) -> Result<(Q::Answer, FeedPosition), ClientError> {
+                self.group.query_with_position(query).await
+            }
+
+            /// Follows the change feed from now on. See [`Group::feed`].
+            pub async fn feed<E: DeserializeOwned + 'static>(
+                &self,
+            ) -> Result<CommandStream<E>, ClientError> {
+                self.group.feed().await
+            }
+
+            /// Follows the change feed from a position. See [`Group::feed_from`].
+            pub fn feed_from<E: DeserializeOwned + 'static>(
+                &self,
+                position: FeedPosition,
+            ) -> CommandStream<E> {
+                self.group.feed_from(position)
             }
         }
     };

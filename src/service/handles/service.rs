@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use crate::app::feed::Selection;
 use crate::base::problem::Problems;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::Client;
@@ -109,6 +110,18 @@ impl<M: StateMachine> Service<M> {
     /// Returns a handle of the main group.
     pub fn group(&self) -> Group<Machine<M>> {
         Group::main(&self.parts.routing)
+    }
+
+    /// Serves the main group's [change feed](Group::feed). Call it on every node, right after opening.
+    ///
+    /// `select` returns the event that consumers see of a command, or `None` to hide it. Pass `Some` to
+    /// show every command to every client. It must give the same result on every node and at any
+    /// time, because it runs when a consumer asks.
+    pub fn serve_feed<E: Serialize + DeserializeOwned + 'static>(
+        &self,
+        select: impl Fn(M::Command) -> Option<E> + Send + Sync + 'static,
+    ) {
+        self.parts.routing.serve_feed(Selection::new::<M, E>(select));
     }
 
     /// Returns this node as a host, which creates and finds the groups of the kinds that were given

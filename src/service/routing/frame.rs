@@ -15,7 +15,7 @@ pub(super) const OVERHEAD_BYTES: usize =
     PREFIX_BYTES + LENGTH_BYTES + wire::HEAD_BYTES + wire::GROUP_BYTES;
 
 /// Where a request began.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Origin {
     Host = 0,
     RemoteClient = 1,

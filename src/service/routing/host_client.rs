@@ -8,6 +8,7 @@ use std::sync::Arc;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_env::time;
 
+use super::feed::Pages;
 use super::frame::Description;
 use super::target::{Remote, Target};
 use super::{Group, GroupType, MAIN_GROUP, command_codec};
@@ -60,6 +61,7 @@ pub struct HostClient {
     cluster: ClusterId,
     connection: Arc<Connection>,
     sessions: Arc<Sessions>,
+    pages: Arc<Pages>,
     codec: Codec,
     timeout: Duration,
 }
@@ -86,6 +88,7 @@ impl HostClient {
             cluster: options.cluster,
             connection: Arc::new(connection),
             sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
+            pages: Pages::new(),
             codec,
             timeout: options.request_timeout,
         })
@@ -134,7 +137,8 @@ impl HostClient {
             if group == MAIN_GROUP { self.connection.clone() } else { channel.clone() };
 
         let routed = RemoteClient::new(requests, codec, self.timeout);
-        Group::new(group, Target::Remote(Remote { cluster: self.cluster, routed, channel }))
+        let pages = Arc::clone(&self.pages);
+        Group::new(group, Target::Remote(Remote { cluster: self.cluster, routed, channel, pages }))
     }
 
     /// Checks what a group runs. Once is enough: its kind never changes, and its id is never reused.

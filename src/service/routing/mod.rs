@@ -8,6 +8,7 @@
 //! of its host through the `gateway`.
 
 pub(super) mod connector;
+mod feed;
 mod frame;
 pub(super) mod gateway;
 mod group;
@@ -33,12 +34,14 @@ use paxos_core::port::ClientLink;
 use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc};
 
+use self::feed::Pages;
 use self::gateway::MainGroup;
 pub use self::group::Group;
 pub use self::host_client::{HostClient, connect_host};
 pub(super) use self::serve::answer_call;
 pub use self::token::SessionToken;
 pub use self::waiting::Changes;
+use crate::app::feed::Selection;
 use crate::low_level::remote::client::calls::Timeouts;
 use crate::low_level::remote::client::options::RemoteOptions;
 use crate::low_level::remote::client::routed::Sessions;
@@ -76,6 +79,9 @@ pub(crate) struct Routing {
     hints: Mutex<BTreeMap<GroupId, Hint>>,
     /// Set once remote clients may use the main group.
     main: OnceLock<MainGroup>,
+    /// Set once the main group has a change feed.
+    main_feed: Mutex<Option<Selection>>,
+    pages: Arc<Pages>,
     codec: Codec,
     serve_options: ServeOptions,
     /// Takes the links of remote clients, once they are served.
@@ -98,6 +104,8 @@ impl Routing {
             ),
             hints: Mutex::default(),
             main: OnceLock::new(),
+            main_feed: Mutex::default(),
+            pages: Pages::new(),
             codec: settings.codec,
             serve_options: settings.remote.clone(),
             clients: OnceLock::new(),

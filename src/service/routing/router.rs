@@ -56,7 +56,8 @@ impl Route for Router {
         let group = groups.current_id(group);
         let first_limit =
             patience.map_or(deadline, |patience| after(began, patience).min(deadline));
-        let hosts = self.hosts(groups, group, first_limit).await.map_err(ClientError::Rejected)?;
+        let hosts =
+            self.routing.hosts(groups, group, first_limit).await.map_err(ClientError::Rejected)?;
 
         let mut rejection = Rejection::Unreachable;
         for (index, host) in hosts.iter().copied().enumerate() {
@@ -102,9 +103,9 @@ impl Route for Router {
     }
 }
 
-impl Router {
+impl Routing {
     /// Returns the hosts that may have a replica, in the order to try them.
-    async fn hosts(
+    pub(super) async fn hosts(
         &self,
         groups: &Arc<Groups>,
         group: GroupId,
@@ -118,12 +119,14 @@ impl Router {
             Ok(Err(error)) => return Err(Rejection::GroupRefused(error.to_string())),
         };
 
-        let first = self.routing.hint(group).unwrap_or_else(|| groups.host.id());
+        let first = self.hint(group).unwrap_or_else(|| groups.host.id());
         let position = hosts.iter().position(|host| *host == first);
         hosts.rotate_left(position.unwrap_or(0));
         Ok(hosts)
     }
+}
 
+impl Router {
     async fn send(
         &self,
         groups: &Groups,

@@ -112,12 +112,16 @@ async fn watch(
     Err(ClientError::Unknown(Uncertainty::Timeout))
 }
 
+/// Returns why `origin` may not use a group of this kind at all.
+pub(super) fn closed_to(group: GroupId, kind: &Kind, origin: Origin) -> Option<String> {
+    (kind.is_internal && origin == Origin::RemoteClient)
+        .then(|| format!("{group} is internal to its application, and serves no remote clients"))
+}
+
 /// Returns why a group of this kind takes no routed request from `origin`.
 fn refusal(group: GroupId, kind: &Kind, origin: Origin) -> Option<String> {
-    if kind.is_internal && origin == Origin::RemoteClient {
-        return Some(format!(
-            "{group} is internal to its application, and serves no remote clients"
-        ));
+    if let Some(reason) = closed_to(group, kind, origin) {
+        return Some(reason);
     }
 
     // The caller has used the codec of the settings, which this one could misread.

@@ -14,6 +14,7 @@ use paxos_core::ids::{ClusterId, GroupId};
 use paxos_env::time;
 use tokio::time::timeout;
 
+use super::feed::Pages;
 use super::lookup::running_node;
 use super::{MAIN_GROUP, Routing};
 use crate::base::home::HomeRuntime;
@@ -43,6 +44,7 @@ pub(super) struct Remote<M: StateMachine> {
     pub(super) cluster: ClusterId,
     pub(super) routed: RemoteClient<M>,
     pub(super) channel: Arc<RoutedChannel>,
+    pub(super) pages: Arc<Pages>,
 }
 
 /// One local replica, for good.
@@ -89,6 +91,17 @@ impl<M: StateMachine> Target<M> {
         }
     }
 
+    pub(super) fn timeout(&self) -> Duration {
+        match self {
+            Self::Pinned(pinned) => {
+                pinned.timeout.unwrap_or(pinned.routing.state.request_timeout())
+            }
+            Self::Hosted(Hosted { routed, .. }) | Self::Remote(Remote { routed, .. }) => {
+                routed.timeout()
+            }
+        }
+    }
+
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         match self {
             Self::Pinned(pinned) => {
@@ -109,6 +122,7 @@ impl<M: StateMachine> Target<M> {
                 cluster: remote.cluster,
                 routed: remote.routed.clone().with_timeout(timeout),
                 channel: Arc::clone(&remote.channel),
+                pages: Arc::clone(&remote.pages),
             }),
         }
     }

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::MAIN_GROUP;
 use super::target::{Hosted, Pinned, Replica, Target, begin, needs_other_replica};
 use crate::app::{self, Read};
+use crate::low_level::node::FeedPosition;
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::server::executor::{Executor, Requester};
 use crate::low_level::remote::wire::{Operation, Outcome, Request, Version};
@@ -59,6 +60,11 @@ impl LogId {
         Version { recoveries: self.recoveries, slot }
     }
 
+    /// Returns the position before `slot`.
+    pub(super) fn position(self, cluster: ClusterId, slot: Slot) -> FeedPosition {
+        FeedPosition { cluster, group: self.original, recoveries: self.recoveries, slot, index: 0 }
+    }
+
     /// Runs a read on a replica that has reached `floor`, or a linearizable one if there is none.
     async fn read<T, F: Future<Output = Result<T, ClientError>>>(
         self,
@@ -96,7 +102,12 @@ impl LogId {
 
     /// Answers a long poll. It fails if the replica may be missing commands, so that the caller moves
     /// to another.
-    async fn answer_wait(self, shared: &Shared, version: Version, limit: Duration) -> Outcome {
+    pub(super) async fn answer_wait(
+        self,
+        shared: &Shared,
+        version: Version,
+        limit: Duration,
+    ) -> Outcome {
         let committed = shared.published(|published| published.status.committed);
         // The rest of the time is for the answer's way back.
         let reached = timeout(limit / 4 * 3, self.reach(shared, version)).await;

@@ -9,6 +9,7 @@
 mod app;
 mod checks;
 mod clients;
+mod follower;
 mod monitor;
 mod node;
 pub(crate) mod operator;

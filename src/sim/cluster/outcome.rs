@@ -36,6 +36,8 @@ pub enum Check {
     /// Without a fault, slow work repeats no query, starts no election and fails no liveness probe,
     /// and a burst of it stops no node for long.
     SlowWork,
+    /// A change feed has exactly the commands that the state has applied, or ends with an error.
+    Feeds,
 }
 
 impl Check {
@@ -76,6 +78,8 @@ pub struct Coverage {
     pub remedies: BTreeMap<String, u64>,
     /// The acknowledged writes.
     pub writes: u64,
+    /// The events of a change feed that were compared with a state.
+    pub events: u64,
     /// The simulated time.
     pub time: Duration,
 }
@@ -92,6 +96,7 @@ impl Coverage {
             *self.remedies.entry(remedy.clone()).or_default() += count;
         }
         self.writes += other.writes;
+        self.events += other.events;
         self.time += other.time;
     }
 
@@ -160,9 +165,11 @@ impl Outcome {
     pub(crate) fn failure(&self) -> Option<Box<Failure>> {
         let Broken { check, class, detail } = self.broken.as_ref()?;
         let invariant = match check {
-            Check::Writes | Check::Answers | Check::OneCluster | Check::Repeatable => {
-                Invariant::Answers
-            }
+            Check::Writes
+            | Check::Answers
+            | Check::Feeds
+            | Check::OneCluster
+            | Check::Repeatable => Invariant::Answers,
             Check::LastCopy => Invariant::ChosenStable,
             Check::Remedies
             | Check::Backups

@@ -13,7 +13,7 @@ use super::outcome::{Check, Outcome};
 use super::plan::{self, Action, Step};
 use super::site::Site;
 use super::world::{World, WorldFailure, WorldOptions};
-use super::{Options, clients, monitor, steps, surroundings, uneven_links};
+use super::{Options, clients, follower, monitor, steps, surroundings, uneven_links};
 use crate::sim::Rng;
 
 /// The same as for the threads on which a real node encodes its state.
@@ -65,6 +65,7 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
             () = operate(&site, &steps, rng.fork()) => {}
             () = clients::run_local(&site, rng.fork()) => {}
             () = clients::run_remote(&site, rng.fork()) => {}
+            () = follower::run(&site, rng.fork()), if seed % 8 == 1 => {}
         }
     });
     site.check(ended.map_err(|failure| {

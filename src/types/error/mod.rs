@@ -635,7 +635,18 @@ pub enum StreamEnd {
         /// The first slot that can still be streamed.
         first: Slot,
     },
-    /// A command does not decode.
+    /// A change feed's position is not in the group's log: it is of another cluster or group, or from
+    /// before a restore or a recovery.
+    #[error(
+        "the position is of another cluster or group, or from before a restore or a recovery; read \
+         the state again"
+    )]
+    OtherLog,
+    /// A change feed was refused: the nodes serve none, the group is retired, or the client's cluster
+    /// was replaced.
+    #[error("{0}")]
+    Rejected(Rejection),
+    /// A command or its event does not decode, or the node cannot make the event.
     #[error("a command in {slot} does not decode: {what}")]
     Undecodable {
         /// The command's slot.

@@ -142,10 +142,13 @@ impl StartError {
 }
 
 impl StreamEnd {
-    /// Returns false: a new stream from the same slot of the same node would end in the same way.
+    /// Returns whether a new stream from the same position of the same handle may get further.
     pub const fn is_retryable(&self) -> bool {
         match self {
-            Self::Trimmed { .. } | Self::Undecodable { .. } | Self::Stopped => false,
+            Self::Rejected(rejection) => rejection.is_retryable(),
+            Self::Trimmed { .. } | Self::OtherLog | Self::Undecodable { .. } | Self::Stopped => {
+                false
+            }
         }
     }
 }

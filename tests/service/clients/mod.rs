@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod executors;
+mod feeds;
 mod own_log;
 mod queries;
 mod request_events;

@@ -40,6 +40,7 @@ impl CallKind {
     /// Returns whether the call is a long poll. Those have their own limit, so that they delay no request.
     pub(crate) fn is_wait(&self) -> bool {
         matches!(self, Self::Attempt(_, Operation::Wait(version), _) if *version != Version::default())
+            || matches!(self, Self::Attempt(_, Operation::Feed(position), _) if !position.is_empty())
     }
 }
 
@@ -81,7 +82,8 @@ pub(crate) fn note_sent(
         | Operation::Read(..)
         | Operation::Describe
         | Operation::VersionedRead(..)
-        | Operation::Wait(_) => return,
+        | Operation::Wait(_)
+        | Operation::Feed(_) => return,
     });
 }
 

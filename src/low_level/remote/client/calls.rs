@@ -418,7 +418,7 @@ impl Calls {
             CallKind::Open(session, ttl) => (Operation::Open(*session, *ttl), None),
             CallKind::Close(session) => (Operation::Close(*session), attempt),
             CallKind::Attempt(_, operation, patience)
-                if self.welcome().is_some_and(|node| node.can_route) =>
+                if self.welcome().is_some_and(|node| node.routes(operation)) =>
             {
                 (operation.clone(), *patience)
             }

@@ -169,7 +169,7 @@ impl ServerConn {
 
         let bytes = request.operation.payload_len();
         let is_read = request.operation.is_read();
-        let is_wait = matches!(request.operation, Operation::Wait(_));
+        let is_wait = matches!(request.operation, Operation::Wait(_) | Operation::Feed(_));
         let has_patience = request.patience.is_some();
         if self
             .open

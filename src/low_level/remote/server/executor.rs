@@ -151,9 +151,10 @@ impl<M: StateMachine> NodeExecutor<M> {
                 client.close_session(remote_session_id(session)).await.map(done)
             }
             Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
-            Operation::Describe | Operation::VersionedRead(..) | Operation::Wait(_) => {
-                Err(ClientError::Rejected(Rejection::NotRouted))
-            }
+            Operation::Describe
+            | Operation::VersionedRead(..)
+            | Operation::Wait(_)
+            | Operation::Feed(_) => Err(ClientError::Rejected(Rejection::NotRouted)),
         }
     }
 

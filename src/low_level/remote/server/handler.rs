@@ -192,6 +192,7 @@ impl Server {
             replica: self.identity.replica,
             leader,
             can_route: self.executor.can_route(),
+            has_feeds: self.executor.can_route(),
             is_outdated: false,
         }
     }

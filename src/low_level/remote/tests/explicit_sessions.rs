@@ -32,7 +32,7 @@ fn close_and_its_feature_bit_have_the_documented_bytes() {
     let mut body = bytes_of(&Frame::Welcome(WELCOME))[LENGTH_BYTES..].to_vec();
     assert_eq!(body[12] & 1, 1);
     // Unknown features are ignored.
-    body[12] |= 0xe2;
+    body[12] |= 0xa2;
     assert_eq!(wire::decode(body.into()), Ok(Frame::Welcome(WELCOME)));
 }
 

@@ -54,3 +54,22 @@ fn server_counts_waits_as_requests_only_beyond_their_own_limit() {
 
     assert_eq!(core::iter::from_fn(|| conn.next().unwrap()).count(), WAITS_MAX + AMPLE.requests);
 }
+
+#[test]
+fn feed_is_asked_only_of_a_node_that_announces_it() {
+    let operation = Operation::Feed(Bytes::from_static(b"p"));
+    let body = bytes_of(&routed(1, operation.clone())).slice(LENGTH_BYTES..);
+    assert_eq!((body[1], &body[24..]), (8, &b"p"[..]));
+
+    for has_feeds in [false, true] {
+        let mut client = Harness::new();
+        let (_, mut answered) = client.push(CallKind::Attempt(GROUP, operation.clone(), None));
+        client.calls.begin(HELLO);
+        client.calls.out().unwrap().clear();
+        client.receive(&Frame::Welcome(Welcome { can_route: true, has_feeds, ..WELCOME })).unwrap();
+
+        assert_eq!(client.sent().len(), usize::from(has_feeds));
+        let refusal = Err(ClientError::Rejected(Rejection::NotRouted));
+        assert_eq!(answered.try_recv(), (!has_feeds).then_some(refusal));
+    }
+}

@@ -33,10 +33,12 @@ pub(crate) use self::release::Release;
 pub(crate) use self::tables::TableProgram;
 use self::tracked::{Look, Tracked, Write};
 pub(crate) use self::tracked::{Sample, corrupt_next_apply};
-use crate::app::{App, Context};
+use crate::app::{App, Context, Query};
+use crate::low_level::node::{CommandStream, FeedPosition};
 use crate::operations::backup::state_files::TABLES;
 use crate::service::{
-    Group, GroupType, HostService, Kinds, Machine, Opener, ServiceError, connect, connect_host,
+    AppType, Group, GroupType, HostService, Kinds, Machine, Opener, ServiceError, connect,
+    connect_host,
 };
 use crate::settings::Settings;
 use crate::sim::app::{digest, state_digest};
@@ -178,6 +180,32 @@ pub(crate) trait Client: Send + Sync {
     async fn send(&self, call: Call, timeout: Option<Duration>) -> Result<Sample, ClientError>;
 
     fn remote_cluster(&self) -> Option<ClusterId>;
+
+    fn followed(&self) -> Option<&dyn Followed> {
+        None
+    }
+}
+
+/// A handle of a group whose change feed has the id of each command.
+#[async_trait]
+pub(crate) trait Followed: Send + Sync {
+    async fn look(&self) -> Result<(Sample, FeedPosition), ClientError>;
+
+    fn follow(&self, position: FeedPosition) -> CommandStream<String>;
+}
+
+#[async_trait]
+impl<T: AppType> Followed for Group<T>
+where
+    Look: Query<T::State, Answer = Sample>,
+{
+    async fn look(&self) -> Result<(Sample, FeedPosition), ClientError> {
+        self.query_with_position(Look(None)).await
+    }
+
+    fn follow(&self, position: FeedPosition) -> CommandStream<String> {
+        self.feed_from(position)
+    }
 }
 
 pub(crate) struct AppProgram<A: App> {
@@ -195,7 +223,8 @@ impl<A: App> Program for AppProgram<A> {
             None => Kinds::new(),
             Some(kind @ Kind::InMemory) => Kinds::new()
                 .app(kind.name(), move |_| Tracked::new(make()))
-                .queries::<Tracked<A>, Look>(),
+                .queries::<Tracked<A>, Look>()
+                .feed::<Tracked<A>, _>(|write| Some(write.id)),
             Some(kind @ Kind::OnDisk) => Kinds::new()
                 .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make(), layout))
                 .machine_queries::<OnDisk<A>>(),
@@ -211,6 +240,7 @@ impl<A: App> Program for AppProgram<A> {
             Some(Kind::InMemory) => {
                 let node = opener.app(Tracked::new(make())).await?;
                 node.serve_queries::<Look>();
+                node.serve_feed(|write| Some(write.id));
                 node.while_leading(tracked::record_token(node.host()));
                 Ok(node.host())
             }
@@ -312,6 +342,10 @@ impl<A: App> Client for Group<Tracked<A>> {
 
     fn remote_cluster(&self) -> Option<ClusterId> {
         self.connected_cluster()
+    }
+
+    fn followed(&self) -> Option<&dyn Followed> {
+        Some(self)
     }
 }
 

@@ -16,8 +16,8 @@ use super::{
     Build, MALFORMED, PANIC, Release, Replayed, derived, sized, timer_command, triggers_bug,
 };
 use super::{
-    Call, Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode,
-    limited,
+    Call, Client, Command, Expected, Followed, Kind, Layout, Program, Workload, boxed, decode,
+    encode, limited,
 };
 use crate::app::{Context, Query};
 use crate::equal_states::migration_step::MigrationStep;
@@ -174,6 +174,7 @@ impl<A: TableApp> Program for TableProgram<A> {
         let mut kinds = Kinds::new();
         if let Some(kind) = layout.created {
             kinds = kinds.tables::<Tracked<A>>(kind.name()).queries::<Tables<Tracked<A>>, Look>();
+            kinds = kinds.feed::<Tables<Tracked<A>>, _>(|write| Some(write.id));
         }
 
         let opener = Opener::new(settings);
@@ -184,6 +185,7 @@ impl<A: TableApp> Program for TableProgram<A> {
 
         let node = opener.kinds(kinds).tables::<Tracked<A>>().await?;
         node.serve_queries::<Look>();
+        node.serve_feed(|write| Some(write.id));
         node.while_leading(tracked::record_token(node.host()));
         Ok(node.host())
     }
@@ -259,5 +261,9 @@ impl<A: TableApp> Client for Group<Tables<Tracked<A>>> {
 
     fn remote_cluster(&self) -> Option<ClusterId> {
         self.connected_cluster()
+    }
+
+    fn followed(&self) -> Option<&dyn Followed> {
+        Some(self)
     }
 }

@@ -153,7 +153,8 @@ impl Reader {
         self.steps.store(0, Relaxed);
         self.is_refused.store(false, Relaxed);
         let state = &*view;
-        let answer = catch_unwind(AssertUnwindSafe(move || read.answer(state, queries)));
+        let answer =
+            catch_unwind(AssertUnwindSafe(move || read.answer(state, state.state.slot, queries)));
         self.places.lock().turn = None;
 
         match view.end_read() {

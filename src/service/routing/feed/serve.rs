@@ -1,0 +1,260 @@
+//! Gets a page of a feed on a host: from its own replica, or else from another that still has the log.
+//!
+//! # Invariants
+//!
+//! - A host that a peer asks reads only its own replica.
+//! - A position is served only by the log that it names.
+
+use core::any::Any;
+use core::sync::atomic::Ordering;
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_env::time;
+use tokio::time::timeout;
+
+use super::pages::{Asker, Fetched};
+use super::wire;
+use crate::app::feed::{Page, Selection};
+use crate::low_level::node::FeedPosition;
+use crate::low_level::remote::wire::Outcome;
+use crate::runtime::shared::{Closing, Shared, Transition};
+use crate::runtime::switch::{CallError, Incoming};
+use crate::runtime::wire::call_frame::CallKind;
+use crate::service::control::calls;
+use crate::service::groups::Groups;
+use crate::service::routing::frame::{Origin, Reply};
+use crate::service::routing::serve::closed_to;
+use crate::service::routing::versions::LogId;
+use crate::service::routing::{MAIN_GROUP, Routing};
+use crate::types::error::{ClientError, Rejection, StreamEnd};
+
+/// The limit of a replica's wait for a command. Its answer then shows that it still has a leader.
+const WAIT_LIMIT: Duration = Duration::from_secs(2);
+
+const NO_FEED: &str = "the group serves no change feed; call `serve_feed` on every node, right \
+                       after it is opened, or `Kinds::feed` for a created group";
+
+fn rejected(rejection: Rejection) -> StreamEnd {
+    StreamEnd::Rejected(rejection)
+}
+
+/// Converts the error of a replica's read. Another replica may serve after this one has stopped.
+fn failed(error: ClientError) -> StreamEnd {
+    let ClientError::Rejected(rejection) = error else { return rejected(Rejection::TimedOut) };
+    rejected(if rejection == Rejection::Stopped { Rejection::Unreachable } else { rejection })
+}
+
+/// Ranks the replicas' errors. One that has read its log outweighs one that is unavailable, or a lost
+/// replica would hide a trim for ever.
+fn weight(end: &StreamEnd) -> u8 {
+    match end {
+        StreamEnd::Rejected(Rejection::NotRouted | Rejection::GroupRefused(_)) => 0,
+        StreamEnd::Rejected(_) | StreamEnd::Stopped => 1,
+        StreamEnd::Trimmed { .. } | StreamEnd::OtherLog | StreamEnd::Undecodable { .. } => 2,
+    }
+}
+
+impl Routing {
+    /// Sets what the consumers of the main group see.
+    pub(crate) fn serve_feed(&self, selection: Selection) {
+        *self.main_feed.lock() = Some(selection);
+    }
+
+    fn selection(&self, groups: &Groups, asker: Asker) -> Result<Selection, StreamEnd> {
+        let refused = |reason: String| rejected(Rejection::GroupRefused(reason));
+        let selection = if asker.group == MAIN_GROUP {
+            self.main_feed.lock().clone()
+        } else {
+            let kind = groups.kind_of(asker.group).map_err(|error| refused(error.to_string()))?;
+            if let Some(reason) = closed_to(asker.group, kind, asker.origin) {
+                return Err(refused(reason));
+            }
+            groups.kinds.feeds.get(&kind.node_type).cloned()
+        };
+        selection.ok_or_else(|| refused(NO_FEED.to_owned()))
+    }
+
+    /// Answers a remote client, whose request is a position or empty.
+    pub(in crate::service::routing) async fn answer_feed(
+        self: Arc<Self>,
+        group: GroupId,
+        request: Bytes,
+        limit: Duration,
+    ) -> Outcome {
+        let asker = Asker { group, origin: Origin::RemoteClient };
+        let from = wire::decode_position(&request).map_err(ClientError::Rejected)?;
+        let fetch = || Arc::clone(&self).fetch_page(asker, from).boxed();
+        let fetching = async {
+            match from {
+                Some(from) => self.pages.ask(asker, from, fetch).wait().await,
+                None => fetch().await,
+            }
+        };
+        wire::encode(timeout(limit, fetching).await.unwrap_or(Err(rejected(Rejection::TimedOut))))
+    }
+
+    /// Returns the page that begins at `from`. Without a position, it is an empty one at the log's end.
+    pub(super) async fn fetch_page(
+        self: Arc<Self>,
+        asker: Asker,
+        from: Option<FeedPosition>,
+    ) -> Fetched {
+        let started = timeout(WAIT_LIMIT, self.state.started()).await;
+        started.map_err(|_| rejected(Rejection::NoLeader))?.map_err(|_| StreamEnd::Stopped)?;
+        let groups = self.state.groups.get().expect("the host has started");
+        let group = groups.current_id(asker.group);
+        let hosts = self.feed_hosts(groups, group, from).await.map_err(rejected)?;
+        self.selection(groups, Asker { group, ..asker })?;
+
+        let mut ends = Vec::new();
+        for host in hosts {
+            if groups.hosts.closing() != Closing::No {
+                return Err(StreamEnd::Stopped);
+            }
+
+            let fetched = if host == groups.host.id() {
+                self.read_replica(groups, group, from).await
+            } else {
+                self.ask_host(groups, host, group, from).await
+            };
+            match fetched {
+                Ok(page) => return Ok(page),
+                Err(end) => ends.push(end),
+            }
+        }
+        Err(ends.into_iter().max_by_key(weight).unwrap_or(rejected(Rejection::Unreachable)))
+    }
+
+    /// Returns the hosts to ask: this one unless it lags, then the leader, then the others.
+    async fn feed_hosts(
+        &self,
+        groups: &Arc<Groups>,
+        group: GroupId,
+        from: Option<FeedPosition>,
+    ) -> Result<Vec<ReplicaId>, Rejection> {
+        if groups.hosts.closing() != Closing::No {
+            return Err(Rejection::Stopped);
+        }
+        let mut hosts = if group == MAIN_GROUP {
+            groups.hosts.membership().members().map(|member| member.id).collect()
+        } else {
+            self.hosts(groups, group, time::now() + WAIT_LIMIT).await?
+        };
+
+        let own = groups.host.id();
+        let local = groups.running(group).map(|node| node.shared());
+        let leader = local.as_ref().and_then(|shared| shared.leader_host());
+        hosts.sort_by_key(|host| Some(*host) != leader);
+        let lags = local.is_none_or(|shared| from.is_some_and(|from| is_ahead(from, &shared)));
+        hosts.sort_by_key(|host| (*host == own) == lags);
+        Ok(hosts)
+    }
+
+    async fn ask_host(
+        &self,
+        groups: &Groups,
+        host: ReplicaId,
+        group: GroupId,
+        from: Option<FeedPosition>,
+    ) -> Fetched {
+        let switch = &groups.host.resources().switch;
+        let limit = self.state.request_timeout() + WAIT_LIMIT;
+        let reply = calls::call(switch, host, calls::FEED, wire::encode_call(group, from), limit);
+        let reply = match reply.await {
+            Ok(body) => Reply::decode(&body),
+            Err(CallError::NotServed(_)) => return Err(rejected(Rejection::NotRouted)),
+            Err(_) => None,
+        };
+
+        let Reply { leader, outcome } = reply.ok_or(rejected(Rejection::Unreachable))?;
+        if let Some(leader) = leader {
+            self.set_hint(group, leader, None);
+        }
+        wire::decode(outcome)
+    }
+
+    /// Answers another host's call.
+    pub(crate) async fn answer_feed_call(self: Arc<Self>, groups: Arc<Groups>, call: Incoming) {
+        let switch = &groups.host.resources().switch;
+        let Some((group, from)) = wire::decode_call(&call.request.body) else {
+            return switch.answer(&call, Err(CallKind::NotServed));
+        };
+
+        let outcome = wire::encode(self.read_replica(&groups, group, from).await);
+        let leader = groups.running(group).and_then(|node| node.shared().leader_host());
+        switch.answer(&call, Ok(Reply { leader, outcome }.encode()));
+    }
+
+    async fn read_replica(
+        &self,
+        groups: &Groups,
+        group: GroupId,
+        from: Option<FeedPosition>,
+    ) -> Fetched {
+        let node = groups.running(group).ok_or(rejected(Rejection::Unreachable))?;
+        let selection = self.selection(groups, Asker { group, origin: Origin::Host })?;
+        let shared = node.shared();
+        if !may_serve(&shared) {
+            return Err(rejected(Rejection::Unreachable));
+        }
+
+        let log = LogId::of(groups, group);
+        let end = || log.position(groups.host.cluster(), shared.state_slot().next());
+        let Some(from) = from else {
+            node.barrier().await.map_err(failed)?;
+            return Ok(Page::empty(end()));
+        };
+
+        check_log(from, end(), group)?;
+        if is_ahead(from, &shared) {
+            node.barrier().await.map_err(failed)?;
+            if is_ahead(from, &shared) {
+                return Err(StreamEnd::OtherLog);
+            }
+        }
+
+        log.answer_wait(&shared, log.at(from.slot), WAIT_LIMIT).await.map_err(failed)?;
+        if shared.applied() < from.slot {
+            return Ok(Page::empty(from));
+        }
+
+        let reading = selection.read(&*node as &dyn Any, from);
+        match timeout(shared.request_timeout(), reading).await {
+            Err(_) => Err(rejected(Rejection::TimedOut)),
+            // A replica that has just started cannot reach the peers that may have the slot yet.
+            Ok(Err(_)) if shared.leader_host().is_none() => Err(rejected(Rejection::NoLeader)),
+            Ok(Err(StreamEnd::Stopped)) => Err(rejected(Rejection::Unreachable)),
+            Ok(fetched) => fetched,
+        }
+    }
+}
+
+/// Fails unless `from` is in the log of `own`, which the group with the current id `group` has.
+fn check_log(from: FeedPosition, own: FeedPosition, group: GroupId) -> Result<(), StreamEnd> {
+    // A stream of the local replica's commands knows only the current id.
+    if from.has_log_of(own) || from.has_log_of(FeedPosition { group, recoveries: 0, ..own }) {
+        return Ok(());
+    }
+
+    // This host may have yet to learn that its replica was replaced.
+    let is_successor = from.recoveries > own.recoveries
+        && from.has_log_of(FeedPosition { recoveries: from.recoveries, ..own });
+    Err(if is_successor { rejected(Rejection::Unreachable) } else { StreamEnd::OtherLog })
+}
+
+/// Returns whether the replica lacks a slot before the position.
+fn is_ahead(position: FeedPosition, shared: &Shared) -> bool {
+    position.slot > shared.state_slot().next()
+}
+
+/// Returns false where reads are refused. Such a replica may be wrong about which commands failed.
+fn may_serve(shared: &Shared) -> bool {
+    !shared.refuses_requests()
+        && !shared.is_diverged()
+        && !shared.is_suspended.load(Ordering::Relaxed)
+        && shared.transition() != Transition::Joining
+}

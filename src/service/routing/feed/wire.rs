@@ -1,0 +1,103 @@
+//! The payloads of a feed's requests and answers (docs/formats/client.md, "Change feeds").
+
+use bytes::Bytes;
+use paxos_core::ids::{GroupId, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::pages::Fetched;
+use crate::app::feed::Page;
+use crate::low_level::node::FeedPosition;
+use crate::low_level::remote::wire::{Done, Outcome};
+use crate::types::codec::CodecError;
+use crate::types::error::{ClientError, Rejection, StreamEnd};
+
+/// Begins an answer. A page's records follow it.
+#[derive(Deserialize, Serialize)]
+enum Head {
+    Page { next: FeedPosition },
+    Trimmed { first: u64 },
+    OtherLog,
+    Undecodable { slot: u64, what: String },
+}
+
+pub(super) fn encode_position(from: Option<FeedPosition>) -> Bytes {
+    from.map(|from| from.to_string()).unwrap_or_default().into()
+}
+
+pub(super) fn decode_position(request: &[u8]) -> Result<Option<FeedPosition>, Rejection> {
+    let from = (!request.is_empty()).then(|| String::from_utf8_lossy(request).parse());
+    from.transpose().map_err(|CodecError(what)| Rejection::Codec(what))
+}
+
+pub(super) fn encode_call(group: GroupId, from: Option<FeedPosition>) -> Bytes {
+    [&group.number().to_le_bytes()[..], &encode_position(from)].concat().into()
+}
+
+pub(super) fn decode_call(body: &[u8]) -> Option<(GroupId, Option<FeedPosition>)> {
+    let (group, from) = body.split_first_chunk()?;
+    Some((GroupId::new(u64::from_le_bytes(*group)), decode_position(from).ok()?))
+}
+
+pub(super) fn encode(fetched: Fetched) -> Outcome {
+    let records = fetched.as_ref().map(|page| page.records.clone()).unwrap_or_default();
+    let head = match fetched {
+        Ok(Page { next, .. }) => Head::Page { next },
+        Err(StreamEnd::Trimmed { first }) => Head::Trimmed { first: first.number() },
+        Err(StreamEnd::OtherLog) => Head::OtherLog,
+        Err(StreamEnd::Undecodable { slot, what }) => {
+            Head::Undecodable { slot: slot.number(), what }
+        }
+        Err(StreamEnd::Stopped) => return Err(ClientError::Rejected(Rejection::Stopped)),
+        Err(StreamEnd::Rejected(rejection)) => return Err(ClientError::Rejected(rejection)),
+    };
+
+    let mut payload = postcard::to_extend(&head, Vec::new()).expect("texts and numbers encode");
+    payload.extend_from_slice(&records);
+    Ok(Done { slot: Slot::ZERO, payload: payload.into() })
+}
+
+pub(super) fn decode(outcome: Outcome) -> Fetched {
+    let payload = match outcome {
+        Ok(done) => done.payload,
+        Err(ClientError::Rejected(rejection)) => return Err(StreamEnd::Rejected(rejection)),
+        Err(_) => return Err(StreamEnd::Rejected(Rejection::TimedOut)),
+    };
+    let (head, records) = postcard::take_from_bytes(&payload).map_err(|error| {
+        StreamEnd::Rejected(Rejection::Answer(format!("the feed's page is malformed: {error}")))
+    })?;
+
+    match head {
+        Head::Page { next } => Ok(Page { records: payload.slice_ref(records), next }),
+        Head::Trimmed { first } => Err(StreamEnd::Trimmed { first: Slot::new(first) }),
+        Head::OtherLog => Err(StreamEnd::OtherLog),
+        Head::Undecodable { slot, what } => {
+            Err(StreamEnd::Undecodable { slot: Slot::new(slot), what })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_payloads_round_trip() {
+        let next = "p1.c1.7.2.345.6.877b4cc8".parse().expect("it is intact");
+        let call = encode_call(GroupId::new(7), Some(next));
+        assert_eq!(call, b"\x07\0\0\0\0\0\0\0p1.c1.7.2.345.6.877b4cc8"[..]);
+        assert_eq!(decode_call(&call), Some((GroupId::new(7), Some(next))));
+        assert_eq!(decode_call(&call[..call.len() - 1]), None);
+
+        let slot = Slot::new(9);
+        for (fetched, golden) in [
+            (Ok(Page { records: "r".into(), next }), &b"\0\x18p1.c1.7.2.345.6.877b4cc8r"[..]),
+            (Err(StreamEnd::Trimmed { first: slot }), b"\x01\x09"),
+            (Err(StreamEnd::OtherLog), b"\x02"),
+            (Err(StreamEnd::Undecodable { slot, what: "w".to_owned() }), b"\x03\x09\x01w"),
+        ] {
+            let outcome = encode(fetched.clone());
+            assert_eq!(outcome.as_ref().expect("it is no rejection").payload, golden);
+            assert_eq!(decode(outcome), fetched);
+        }
+    }
+}

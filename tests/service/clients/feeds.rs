@@ -1,0 +1,282 @@
+//! Change feeds, through every kind of handle.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join;
+use paxos::app::Query;
+use paxos::operations::backup::Backup;
+use paxos::sim::simulate;
+use paxos::tables::{AnyTable, Table, Tables, Transaction, View};
+use paxos::types::request::{RequestNumber, SessionRequest};
+use paxos::{
+    AppNode, ClientError, CommandStream, Context, FeedPosition, GroupId, Kinds, Rejection,
+    StreamEnd, TableApp, TestCluster,
+};
+use paxos_env::fs;
+use scratch_space::Scratch;
+use serde::{Deserialize, Serialize};
+use testkit::{PATIENCE, eventually};
+use tokio::time::{sleep, timeout};
+
+use crate::support::counters::{Counter, Total, patient_cluster, start_counters};
+
+/// Hides the commands that add nothing.
+fn nonzero(amount: u64) -> Option<u64> {
+    (amount > 0).then_some(amount)
+}
+
+async fn start(cluster: &TestCluster) -> Vec<AppNode<Counter>> {
+    let nodes = start_counters(cluster).await;
+    for node in &nodes {
+        node.serve_feed(nonzero);
+    }
+    nodes
+}
+
+async fn next(feed: &mut CommandStream<u64>) -> Result<u64, StreamEnd> {
+    Ok(timeout(PATIENCE, feed.next()).await.expect("an event")?.command)
+}
+
+async fn trim(node: &AppNode<Counter>) {
+    node.read(|_| ()).await.unwrap();
+    let snapshot = node.node().unwrap().snapshot().await.unwrap();
+    node.node().unwrap().trim(Some(snapshot.slot)).await.unwrap();
+}
+
+#[test]
+fn feed_yields_each_selected_command_once_through_retries_cancellation_and_an_election() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = start(&cluster).await;
+        let leader = nodes.iter().position(|node| node.id() == node.leader()).unwrap();
+        let follower = &nodes[(leader + 1) % 3];
+        follower.execute(9).await.unwrap();
+        let client = paxos::connect::<Counter>(cluster.settings(leader)).await.unwrap();
+        let mut feeds = [client.feed().await.unwrap(), follower.feed::<u64>().await.unwrap()];
+        let mut on_leader = nodes[leader].feed().await.unwrap();
+
+        let session = follower.open_session(Duration::from_secs(600)).await.unwrap();
+        for amount in 1..=4 {
+            if amount == 3 {
+                cluster.stop(leader).await;
+            }
+            let request = RequestNumber::new(amount);
+            let name = SessionRequest { session, request, acknowledged_below: request };
+            for _ in 0..2 {
+                follower.execute_in_session(name, amount).await.unwrap();
+            }
+            let hidden = follower.execute_at(0).await.unwrap().slot;
+
+            for feed in &mut feeds {
+                let event = eventually("an event", async || feed.next().now_or_never()).await;
+                assert_eq!(event.unwrap().command, amount);
+                assert!(timeout(Duration::from_secs(5), feed.next()).await.is_err());
+                assert!(feed.position().slot() > hidden);
+            }
+        }
+        assert_eq!(next(&mut on_leader).await, Err(StreamEnd::Stopped));
+    });
+}
+
+#[test]
+fn state_and_feed_have_no_gap_and_no_overlap_under_load() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = start(&cluster).await;
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let writing = async {
+            for _ in 0..100 {
+                nodes[1].execute_all(vec![1, 1]).await.unwrap();
+            }
+            nodes[1].execute(1000).await.unwrap();
+        };
+        let reading = async {
+            let mut states = Vec::new();
+            for group in [client.group(), nodes[2].group()].iter().cycle().take(40) {
+                states.push(group.query_with_position(Total).await.unwrap());
+            }
+            states
+        };
+
+        for (mut total, position) in join(writing, reading).await.1 {
+            let mut feed = client.feed_from(position);
+            while total < 1000 {
+                total += next(&mut feed).await.unwrap();
+            }
+            assert_eq!(total, 1200);
+        }
+    });
+}
+
+#[test]
+fn stored_position_resumes_within_a_slot_and_across_pages_after_all_nodes_restart() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = start(&cluster).await;
+        let mut commands = nodes[0].group().commands().await.unwrap();
+        nodes[0].execute_all((1..=20_000).collect()).await.unwrap();
+        let stored = commands.next().await.unwrap().position.to_string();
+
+        start(&cluster).await;
+        let client = paxos::connect::<Counter>(cluster.settings(2)).await.unwrap();
+        let mut feed = client.feed_from(stored.parse().unwrap());
+        for amount in 2..=20_000 {
+            assert_eq!(next(&mut feed).await, Ok(amount));
+        }
+    });
+}
+
+#[test]
+fn feed_uses_any_node_that_has_the_log_and_ends_when_none_has() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = start(&cluster).await;
+        let (_, position) = nodes[0].query_with_position(Total).await.unwrap();
+        nodes[0].execute(1).await.unwrap();
+
+        for node in &nodes[..2] {
+            trim(node).await;
+        }
+        let mut feed = nodes[0].feed_from(position);
+        assert_eq!(next(&mut feed).await, Ok(1));
+
+        trim(&nodes[2]).await;
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let ended = next(&mut client.feed_from(position)).await;
+        assert!(matches!(ended, Err(StreamEnd::Trimmed { .. })), "{ended:?}");
+
+        nodes[0].execute(2).await.unwrap();
+        assert_eq!(next(&mut client.feed_from(feed.position())).await, Ok(2));
+    });
+}
+
+#[test]
+fn position_from_before_a_restore_or_beyond_the_log_is_refused() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let scratch = Scratch::new();
+        let file = scratch.path().join("backup");
+        let node = start(&cluster).await.remove(0);
+        node.execute(1).await.unwrap();
+        node.node().unwrap().export(&file).await.unwrap();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let mut feed = client.feed().await.unwrap();
+
+        let body = format!("p1.{:x}.0.0.{}.0", node.cluster().unwrap().bits(), u64::MAX);
+        let forged: FeedPosition =
+            format!("{body}.{:08x}", crc32c::crc32c(body.as_bytes())).parse().unwrap();
+        assert_eq!(next(&mut client.feed_from(forged)).await, Err(StreamEnd::OtherLog));
+
+        cluster.stop(0).await;
+        fs::remove_dir_all(cluster.dir(0)).unwrap();
+        let address = &cluster.settings(0).peers[0];
+        paxos::service::restore(&Backup::open(&file).unwrap(), &cluster.dir(0), address).unwrap();
+        let node = start(&cluster).await.remove(0);
+        assert_eq!(next(&mut feed).await, Err(StreamEnd::Rejected(Rejection::ClusterReplaced)));
+        assert_eq!(next(&mut node.feed_from(feed.position())).await, Err(StreamEnd::OtherLog));
+    });
+}
+
+#[test]
+fn feed_needs_the_programs_consent_and_reports_an_event_that_cannot_be_made() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let (_, position) = client.query_with_position(Total).await.unwrap();
+        node.execute_all(vec![1, 2]).await.unwrap();
+        assert!(client.feed::<u64>().await.unwrap_err().to_string().contains("serve_feed"));
+        let refusal = next(&mut client.feed_from(position)).await.unwrap_err();
+        assert!(refusal.to_string().contains("serve_feed"), "{refusal}");
+
+        node.serve_feed(|amount| Some(1 / (2 - amount)));
+        let mut feed = client.feed_from(position);
+        assert_eq!(next(&mut feed).await, Ok(1));
+        assert!(next(&mut feed).await.unwrap_err().to_string().contains("divide by zero"));
+        let mistyped = client.feed_from::<String>(position).next().await;
+        assert!(matches!(mistyped, Err(StreamEnd::Undecodable { .. })), "{mistyped:?}");
+    });
+}
+
+/// A set of numbers, which refuses one that it has.
+struct Numbers;
+
+const NUMBERS: Table<u64, ()> = Table::new("numbers");
+
+impl TableApp for Numbers {
+    type Command = u64;
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&NUMBERS];
+
+    fn apply(tx: &mut Transaction, _: &Context, number: u64) -> Result<(), ()> {
+        if tx.contains(NUMBERS, &number) {
+            return Err(());
+        }
+        tx.insert(NUMBERS, &number, &());
+        Ok(())
+    }
+}
+
+#[derive(Deserialize, Serialize)]
+struct All;
+
+impl Query<View> for All {
+    type Answer = Vec<u64>;
+
+    fn answer(self, view: &View) -> Vec<u64> {
+        view.range(NUMBERS, ..).map(|(number, ())| number).collect()
+    }
+}
+
+#[test]
+fn created_group_on_tables_is_followed_from_anywhere_and_only_by_its_own_positions() {
+    simulate(async {
+        let mut cluster = patient_cluster(3);
+        cluster.settings_mut().group_replicas = 1;
+        let open = |settings| async {
+            let kinds = Kinds::new().tables::<Numbers>("open").tables::<Numbers>("closed");
+            let kinds = kinds.internal("closed").queries::<Tables<Numbers>, All>();
+            let kinds = kinds.feed::<Tables<Numbers>, u64>(Some);
+            let node = paxos::Opener::new(settings).kinds(kinds).app(Counter(0)).await?;
+            Ok(paxos::Service::clone(&node))
+        };
+        let nodes = cluster.start_with(open).await.unwrap();
+        let [id, other] = [1, 2].map(GroupId::new);
+        for (id, kind) in [(id, "open"), (other, "closed")] {
+            eventually("a group", async || nodes[0].host().create(id, kind).await.ok()).await;
+        }
+
+        let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
+        let mut groups = vec![client.group::<Tables<Numbers>>(id).await.unwrap()];
+        for node in &nodes {
+            groups.push(node.host().group(id).await.unwrap());
+        }
+        for (group, number) in groups.iter().zip(0..) {
+            let (numbers, position) = group.query_with_position(All).await.unwrap();
+            assert_eq!(numbers, (0..number).collect::<Vec<_>>());
+            group.execute_all(vec![number, number]).await.unwrap();
+
+            let mut feed = group.feed_from::<u64>(position);
+            for is_error in [false, true] {
+                let event = feed.next().await.unwrap();
+                assert_eq!((event.command, event.is_error), (number, Some(is_error)));
+            }
+        }
+
+        let closed = nodes[0].host().group::<Tables<Numbers>>(other).await.unwrap();
+        let foreign = closed.feed::<u64>().await.unwrap().position();
+        assert_eq!(next(&mut groups[0].feed_from(foreign)).await, Err(StreamEnd::OtherLog));
+
+        let mut feed = groups[0].feed().await.unwrap();
+        let retiring = async {
+            sleep(Duration::from_secs(1)).await;
+            nodes[0].host().retire(id).await.unwrap();
+        };
+        let (ended, ()) = join(next(&mut feed), retiring).await;
+        assert_eq!(ended, Err(StreamEnd::Rejected(Rejection::RetiredGroup)));
+        let refused = groups[0].feed::<u64>().await.unwrap_err();
+        assert_eq!(refused, ClientError::Rejected(Rejection::RetiredGroup));
+    });
+}

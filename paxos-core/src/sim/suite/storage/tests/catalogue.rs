@@ -14,11 +14,11 @@ macro_rules! catalogue {
 }
 
 catalogue! {
-    Lives, "starts a new incarnation": IncarnationUnsynced;
+    Lives, "starts a new incarnation": IncarnationUnsynced, IncarnationRepeated, AlwaysFirst;
     Lives, "and the nonce": NonceIgnored;
-    Proofs, "in batch order": PanicsWithoutBatches;
+    Proofs, "in batch order": PanicsWithoutBatches, ProofsReversed;
     Memory, "every write that has a proof": WritesUnsynced, FirstVoteWins, FirstPeerWins,
-        ChosenErasesVote, OneMembership, PeersUnsorted;
+        ChosenErasesVote, OneMembership, PeersUnsorted, PromiseLost, PeersLost;
     Memory, "the highest ballot": LastPromiseWins, LastCommitWins, LastTrimWins, VoteErasesChosen,
         ClockTrimmed;
     Memory, "durably adds empty groups": CreatesNothing, CreationUnsynced, CreatedSorted,
@@ -32,24 +32,29 @@ catalogue! {
         LoadsMain, LoadsOneByteMore, StoreGivenOnce, MembershipTrimmed, TrimStopsAtCommit,
         OneCommand, MembershipValueLost, LossInvented;
     Memory, "unreadable data": DamageEmptiesLog, DamageUnnoticed;
-    Loads, "the chosen value": LoadsTooFar, LoadsNoLargeValue;
-    Trims, "trimmed slots are omitted": LoadHidesTrim;
+    Loads, "the chosen value": LoadsTooFar, LoadsNoLargeValue, LoadsAnyBytes, LoadsVote;
+    Trims, "trimmed slots are omitted": LoadHidesTrim, LoadsTrimmed, PromiseTrimmed;
     Trims, "log_bytes": CountsTrimmed, CountsUncommitted, StepIgnored;
     Trims, "groups_to_trim": AlwaysWantsTrim, NamesOneToTrim;
+    Power, "writes survive": LastWriteLandsFirst;
     Power, "batches of one call": LastBatchLandsFirst;
     Power, "atomically": CreatesOneByOne, DeletesBeforeMarking, ImageDeletedFirst, NoteDeletedFirst,
         ImageUnsynced;
+    Failure, "no proof": ErrorSwallowed, ErrorForgotten;
     Failure, "Poisoned": WritesWhenPoisoned, LoadsWhenPoisoned, CreatesWhenPoisoned,
         RetiresWhenPoisoned, CreationErrorForgotten;
     Failure, "everything that recover returns": CacheTrusted;
     Failure, "a failed change": CreationErrorIgnored;
+    Refusal, "was written": RefusalLost;
     Refusal, "in any group": OnlyMainRefused, RefusalRetired;
+    Sizes, "many batches": ProofsCapped;
     Sizes, "up to their limits": ShortSlots, ShortRounds, LargeValueLost, VotesCapped,
         VotesSortedAsText, MetaCut;
     Sizes, "many groups": GroupsCapped;
-    Space, "in-flight writes": FullRefusesPromises;
+    Space, "in-flight writes": FullRefusesPromises, NeverFull, FullForEver;
     Space, "only during persist": AlwaysFull, RoomChangesAnyTime, FullRefusesTrims;
-    Snapshots, "no other is listed": PartialListed, ImageMiscounted;
+    Snapshots, "no other is listed": PartialListed, ImageMiscounted, DigestIgnored,
+        SnapshotUnreported;
     Snapshots, "oldest first": ListedAsText, SameSlotKept, OpensBySlot, GroupsShareImages;
     Snapshots, "remove_below": RemovesNothing, RemovesNewest, RemovesAtSlot, RemovedIsError,
         RemovalEndsReader;

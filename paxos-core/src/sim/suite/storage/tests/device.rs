@@ -213,8 +213,12 @@ impl Log {
 
     fn state(&self, format: &Format, start: Start, incarnation: Incarnation) -> Result<Recovered> {
         let mut state = expected(&self.read(format.group)?);
-        let snapshot = Store(self.device.clone()).newest(format.group, state.trimmed)?;
+        let mut snapshot = Store(self.device.clone()).newest(format.group, state.trimmed)?;
         match self.bug {
+            Bug::SnapshotUnreported => snapshot = None,
+            Bug::PromiseLost => state.promised = state.votes.iter().map(|vote| vote.ballot).max(),
+            Bug::PromiseTrimmed if state.trimmed > Slot::ZERO => state.promised = None,
+            Bug::PeersLost => state.peers.clear(),
             Bug::VotesSortedAsText => state.votes.sort_by_key(|vote| vote.slot.to_string()),
             Bug::VotesCapped => state.votes.truncate(1000),
             Bug::PeersUnsorted => state.peers.reverse(),
@@ -242,6 +246,11 @@ impl Storage for Log {
     fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>> {
         let mut data = self.device.disk().cached.clone();
         match self.bug {
+            Bug::RefusalLost => data.refused.clear(),
+            Bug::AlwaysFirst => data.incarnation = None,
+            Bug::IncarnationRepeated => {
+ data.incarnation = data.incarnation.map(|_| Incarnation::first(nonce));
+ }
             Bug::OnlyMainRefused => data.refused.retain(|id, _| *id == GROUP),
             Bug::RefusalRetired => data.refused.retain(|id, _| data.formats.contains_key(id)),
             Bug::RetirementForgotten => self.device.disk().cached.retired.clear(),
@@ -273,9 +282,16 @@ impl Storage for Log {
         if self.bug == Bug::ProofsByGroup {
             batches.sort_by_key(|batch| batch.origin().group);
         }
-        if let Some(last) = batches.last().filter(|_| self.bug == Bug::LastBatchLandsFirst) {
-            let logs = &mut self.device.disk().durable.logs;
-            logs.entry(last.origin().group).or_default().extend_from_slice(last.writes());
+        if let Some(last) = batches.last() {
+            let early = match self.bug {
+                Bug::LastBatchLandsFirst => last.writes(),
+                Bug::LastWriteLandsFirst => &last.writes()[last.writes().len().saturating_sub(1)..],
+                _ => &[],
+            };
+            for write in early {
+                let logs = &mut self.device.disk().durable.logs;
+                logs.entry(last.origin().group).or_default().push(write.clone());
+            }
         }
 
         for batch in &batches {
@@ -292,6 +308,7 @@ impl Storage for Log {
                     }
                     (Bug::FullRefusesTrims, Write::Trimmed(_))
                     | (Bug::FullRefusesPromises, Write::Promised(_))
+ | (Bug::NeverFull, _)
                         if self.is_full =>
                     {
                         return io_error();
@@ -301,8 +318,17 @@ impl Storage for Log {
             }
         }
 
-        self.sync_unless(Bug::WritesUnsynced)?;
-        self.is_full = self.device.disk().is_full;
+        match self.bug {
+            Bug::ErrorSwallowed => drop(self.device.disk().sync()),
+            Bug::ErrorForgotten => self.device.disk().sync()?,
+            _ => self.sync_unless(Bug::WritesUnsynced)?,
+        }
+        self.is_full = self.device.disk().is_full || self.is_full && self.bug == Bug::FullForEver;
+        match self.bug {
+            Bug::ProofsReversed => batches.reverse(),
+            Bug::ProofsCapped => batches.truncate(512),
+            _ => {}
+        }
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
 
@@ -312,10 +338,17 @@ impl Storage for Log {
             Bug::LoadsMain => range.group = GROUP,
             Bug::LoadsTooFar => range.through = range.through.next(),
             Bug::LoadsOneByteMore => range.bytes_max = range.bytes_max.saturating_add(1),
+            Bug::LoadsAnyBytes => range.bytes_max = usize::MAX,
             _ => {}
         }
 
-        let mut loaded = expected_load(&self.read(range.group)?, range);
+        let mut log = self.read(range.group)?;
+        match self.bug {
+            Bug::LoadsVote => log.retain(|write| !matches!(write, Write::Chosen { .. })),
+            Bug::LoadsTrimmed => log.retain(|write| !matches!(write, Write::Trimmed(_))),
+            _ => {}
+        }
+        let mut loaded = expected_load(&log, range);
         match self.bug {
             Bug::LoadsNoLargeValue => {
                 loaded.values.retain(|value| value.encoded_len() <= range.bytes_max);
@@ -329,6 +362,7 @@ impl Storage for Log {
     fn room(&self) -> DiskSpace {
         let is_full = match self.bug {
             Bug::AlwaysFull => true,
+            Bug::NeverFull => false,
             Bug::RoomChangesAnyTime => self.device.disk().is_full,
             _ => self.is_full,
         };

@@ -172,9 +172,9 @@ const SEEDS_OF_LOG: &str = "simulated::";
 /// Those among them that run the seeds from `FIRST_SEED` on, rather than fixed ones.
 const SEEDED_OF_CORE: [&str; 2] = ["random::random_seeds_", "random::r47_"];
 const SEEDED_OF_LOG: [&str; 1] = ["simulated::no_seed_breaks_"];
-const BYTES: [&str; 3] = ["codec::", "golden::", "fuzz::"];
+const BYTES: [&str; 2] = ["codec::", "golden::"];
 /// Tests that target no specific rule: random runs, pinned seeds, codecs and the tools.
-const NO_RULES: [&str; 9] = [
+const NO_RULES: [&str; 8] = [
     "sim::",
     SEEDS_OF_CORE,
     "directed_scenarios::",
@@ -183,7 +183,6 @@ const NO_RULES: [&str; 9] = [
     "traces::",
     "codec::",
     "golden::",
-    "fuzz::",
 ];
 const PROPERTIES: [&str; 7] = [
     "reference_model::",

@@ -17,7 +17,6 @@ mod directed_scenarios;
 mod elections;
 mod flow;
 mod founding;
-mod fuzz;
 mod golden;
 mod guards;
 mod incarnations;

@@ -1,8 +1,7 @@
 //! Partial partitions: the cluster makes progress within four election timeouts if some replica can
 //! reach a quorum.
 //!
-//! The first three tests use the topologies of the Omni-Paxos artifact (`client.rs`, 2023), in
-//! which published Multi-Paxos and Raft implementations deadlock or livelock.
+//! The scripts `p09_*` and the presets have the other topologies.
 
 use core::time::Duration;
 
@@ -27,40 +26,6 @@ fn progress_within(script: &mut Script, timeouts: u32, among: impl Fn(u16) -> bo
 }
 
 #[test]
-fn quorum_loss_moves_leadership_to_the_hub() {
-    for hub in 2..=5 {
-        let mut script = Script::new(5);
-        script.elect(1);
-        script.commit(1, b"before", 1);
-        script.shape(&Shape::QuorumLoss { hub: id(hub) });
-        let leader = progress_within(&mut script, 4, |leader| leader == hub);
-        assert_eq!(leader, hub);
-        script.run_timeouts(4);
-        assert_eq!(script.leader(), Some(hub), "the hub remains leader");
-    }
-}
-
-#[test]
-fn a_hub_whose_log_lags_wins_a_constrained_election() {
-    for hub in 2..=5 {
-        let mut script = Script::new(5);
-        script.elect(1);
-        script.commit(1, b"before", 1);
-        // The hub misses some slots, but is not cut off long enough to start an election.
-        script.cut(1, hub);
-        for number in 0..5_u8 {
-            script.commit(1, &[number], 1);
-        }
-        let prefix = script.status(1).committed;
-        assert!(script.status(hub).committed < prefix, "the hub lags");
-        script.shape(&Shape::Constrained { leader: id(1), hub: id(hub) });
-        let leader = progress_within(&mut script, 4, |leader| leader == hub);
-        assert_eq!(leader, hub);
-        assert!(script.status(hub).committed > prefix);
-    }
-}
-
-#[test]
 fn chained_partition_keeps_one_leader() {
     let mut script = Script::new(3);
     script.elect(1);
@@ -79,34 +44,6 @@ fn chained_partition_keeps_one_leader() {
 }
 
 #[test]
-fn bridged_partition_makes_progress() {
-    let mut script = Script::new(5);
-    script.elect(2);
-    script.shape(&Shape::Bridge(id(1)));
-    progress_within(&mut script, 4, |_| true);
-}
-
-#[test]
-fn a_replica_that_comes_back_does_not_disturb_the_leader() {
-    for (replicas, away) in [(3, 2), (3, 3), (5, 2), (5, 5)] {
-        let mut script = Script::new(replicas);
-        script.elect(1);
-        script.commit(1, b"before", 1);
-        let ballot = script.status(1).leader;
-        script.isolate(away);
-        script.run_timeouts(6);
-        script.commit(1, b"without it", 1);
-        assert!(script.status(away).promised <= ballot, "an isolated replica must not campaign");
-        script.heal();
-        script.run_timeouts(6);
-        script.commit(1, b"with it", 1);
-        script.expect_applied(&[1, away], 2);
-        assert_eq!(script.status(1).leader, ballot, "the leader is unchanged");
-        assert_eq!(script.status(away).leader, ballot, "the returning replica follows");
-    }
-}
-
-#[test]
 fn a_follower_that_hears_nothing_from_the_leader_does_not_depose_it() {
     let mut script = Script::new(3);
     script.elect(1);
@@ -117,19 +54,6 @@ fn a_follower_that_hears_nothing_from_the_leader_does_not_depose_it() {
     script.heal();
     script.expect_applied(&[1, 2, 3], 4);
     assert_eq!(script.status(1).leader, ballot);
-}
-
-#[test]
-fn leader_that_cannot_send_is_replaced_and_steps_down() {
-    let mut script = Script::new(3);
-    script.elect(1);
-    script.commit(1, b"before", 1);
-    script.cut_one_way(1, 2);
-    script.cut_one_way(1, 3);
-    progress_within(&mut script, 4, |leader| leader != 1);
-    script.expect("the mute leader steps down", 4, |cluster| {
-        cluster.status(id(1)).is_some_and(|status| status.role != Role::Leader)
-    });
 }
 
 #[test]

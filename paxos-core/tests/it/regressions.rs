@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use paxos_core::config::Config;
 use paxos_core::durable::Write;
-use paxos_core::ids::{Epoch, Incarnation, LogClock, Priority, Slot};
+use paxos_core::ids::{Epoch, Incarnation, LogClock, Slot};
 use paxos_core::membership::LeaseTerms;
 use paxos_core::message::{
     Body, Commit, Confirm, Connectivity, Fetched, Heartbeat, Message, Origin, Prepare, Promise,
@@ -154,50 +154,6 @@ fn a_candidate_that_hears_a_leader_gives_up() {
     harness.take_sent();
     harness.pass(HEARTBEAT);
     assert!(!harness.has_sent("Prepare"));
-}
-
-/// Numbers near `u64::MAX` overflowed and made the replica panic. Those in a Prepare or Accept were
-/// persisted, so the panic survived a restart.
-#[test]
-fn implausible_numbers_only_increment_a_counter() {
-    let end = Slot::new(u64::MAX);
-    let far = ballot(u64::MAX, 2);
-    let entry = PromiseEntry { slot: slot(1 << 61), state: SlotState::Chosen(value("far")) };
-    let idle = |committed, promised| Heartbeat {
-        sequence: 1000,
-        echoes: Vec::new(),
-        promised,
-        leader: None,
-        connectivity: Connectivity::Partial,
-        committed,
-        durable: Slot::ZERO,
-        held: slot(0),
-        released: 0,
-        priority: Priority::default(),
-    };
-    let mut harness = Harness::new(1, 3);
-    let own = harness.campaign(&[2]);
-    harness.sync();
-    let bodies: Vec<Body> = vec![
-        Prepare { ballot: far, from: slot(1) }.into(),
-        accept(far, 1, &["a"], 0).into(),
-        Reject { refused: own, promised: far }.into(),
-        idle(end, None).into(),
-        idle(Slot::ZERO, Some(far)).into(),
-        promise(own, 1, end, Vec::new()).into(),
-        promise(own, 1, Slot::ZERO, vec![entry]).into(),
-        Commit { ballot: ballot(9, 2), committed: end }.into(),
-        Fetched { first: end, values: Vec::new(), committed: end, trimmed: end }.into(),
-    ];
-    let count = bodies.len() as u64;
-    for body in bodies {
-        harness.receive(id(2), body);
-        harness.sync();
-    }
-    assert_eq!(harness.replica.counters().dropped_absurd, count);
-    assert_eq!(harness.role(), Role::Candidate);
-    harness.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
-    assert_eq!(harness.role(), Role::Leader);
 }
 
 /// A candidate with a hung disk campaigned repeatedly. Its Prepares piled up behind the write

@@ -4,8 +4,7 @@
 //! `replicate` is the author's example project, and "the article" is the pattern's original article
 //! on martinfowler.com. The other errors have scripts in `tests/scripts`.
 
-
-use paxos_core::ids::{ReplicaId,};
+use paxos_core::ids::ReplicaId;
 use paxos_core::quorum::{QuorumRule, QuorumSystem, VoterSet};
 use paxos_core::sim::{Kind, Options, Script};
 

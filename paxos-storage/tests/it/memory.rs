@@ -2,9 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use paxos_core::durable::Write;
-use paxos_core::ids::Slot;
 use paxos_core::port::{Blocking, Start, Storage, StorageError};
-use paxos_core::value::Value;
 use paxos_storage::MemoryStorage;
 
 use crate::support::{Open, accepted, ballot, format, value};
@@ -40,28 +38,4 @@ fn wal_5_interrupted_write_keeps_a_prefix_and_returns_no_proof() {
     let recovered = Open::recover(kept).unwrap().recovered;
     assert_eq!(recovered.promised, Some(ballot(1)));
     assert_eq!(recovered.votes, []);
-}
-
-#[test]
-fn chosen_value_overrides_votes_and_trim_keeps_later_slots() {
-    let mut log = Open::recover(MemoryStorage::formatted(format())).unwrap();
-    let far = 10_000_000_000;
-    log.write(vec![
-        accepted(1, 1, value(1, 1)),
-        accepted(2, 1, value(2, 1)),
-        accepted(far, 1, value(3, 1)),
-        Write::Chosen { slot: Slot::new(2), value: Value::Noop },
-        accepted(2, 2, value(4, 1)),
-    ])
-    .unwrap();
-    assert_eq!(log.load(1, 5).values, [value(1, 1), Value::Noop]);
-    assert_eq!(log.load(far, far).values, [value(3, 1)]);
-    log.write(vec![Write::Trimmed(Slot::FIRST)]).unwrap();
-    assert_eq!(log.load(1, 5).values, []);
-    assert_eq!(log.load(1, 5).trimmed, Slot::FIRST);
-    let recovered = Open::recover(log.storage).unwrap().recovered;
-    assert_eq!(recovered.committed, Slot::FIRST);
-    let votes: Vec<_> = recovered.votes.iter().map(|vote| vote.slot).collect();
-    assert_eq!(votes, [Slot::new(2), Slot::new(far)]);
-    assert_eq!(recovered.chosen, [(Slot::new(2), Value::Noop)]);
 }

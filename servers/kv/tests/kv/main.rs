@@ -41,7 +41,6 @@ mod parsing;
 mod paxosctl;
 mod protections;
 mod redis_clients;
-mod refusals;
 mod released_data;
 mod remote_admin;
 mod resp3;

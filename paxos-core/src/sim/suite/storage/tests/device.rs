@@ -249,8 +249,8 @@ impl Storage for Log {
             Bug::RefusalLost => data.refused.clear(),
             Bug::AlwaysFirst => data.incarnation = None,
             Bug::IncarnationRepeated => {
- data.incarnation = data.incarnation.map(|_| Incarnation::first(nonce));
- }
+                data.incarnation = data.incarnation.map(|_| Incarnation::first(nonce));
+            }
             Bug::OnlyMainRefused => data.refused.retain(|id, _| *id == GROUP),
             Bug::RefusalRetired => data.refused.retain(|id, _| data.formats.contains_key(id)),
             Bug::RetirementForgotten => self.device.disk().cached.retired.clear(),
@@ -308,7 +308,7 @@ impl Storage for Log {
                     }
                     (Bug::FullRefusesTrims, Write::Trimmed(_))
                     | (Bug::FullRefusesPromises, Write::Promised(_))
- | (Bug::NeverFull, _)
+                    | (Bug::NeverFull, _)
                         if self.is_full =>
                     {
                         return io_error();

@@ -212,7 +212,8 @@ impl SnapshotWriter for Writer {
             return self.discard(mismatch());
         }
         let (len, digest) = self.image();
-        let is_wrong = digest != meta.digest && !store.has(Bug::DigestIgnored) || len != meta.bytes && !store.has(Bug::LengthIgnored);
+        let is_wrong = digest != meta.digest && !store.has(Bug::DigestIgnored)
+            || len != meta.bytes && !store.has(Bug::LengthIgnored);
         if is_wrong && !(self.offered.is_some() && store.has(Bug::DownloadTrusted)) {
             return self.discard(corrupt());
         }

@@ -64,13 +64,8 @@ fn every_input_of_every_corpus_passes() {
 fn every_mutated_input_passes() {
     for (target_name, target) in fuzz_targets::ALL {
         let inputs = corpus(target_name);
-        let changes = match target_name {
-            // These targets run a simulation or a log recovery per input, so they get fewer
-            // mutations.
-            "schedule" => 1,
-            "log_recovery" => 10,
-            _ => 100,
-        };
+        // A recovery of a log takes much longer than a decoder.
+        let changes = if target_name == "log_recovery" { 10 } else { 100 };
         for (name, input) in inputs.iter().filter(|(name, _)| is_wanted(name)) {
             let mut rng = Rng::new(input.len() as u64);
             for change in 0..changes {

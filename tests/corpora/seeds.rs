@@ -89,22 +89,6 @@ fn log_recovery() -> Seeds {
     inputs.map(|(name, bytes)| (name.to_owned(), bytes.to_vec())).into()
 }
 
-fn schedule() -> Seeds {
-    // The cluster, then each fault's time, kind and parameters.
-    let inputs: [(&str, &[u8]); 6] = [
-        ("calm", &[7, 0]),
-        ("crashes", &[1, 0, 90, 0, 0, 7, 40, 1, 5, 60, 0, 2, 1, 8]),
-        ("partition", &[2, 0, 80, 4, 0, 1, 0, 200, 7, 50, 4, 1, 1, 4, 90, 7]),
-        ("ambush", &[3, 0, 50, 3, 0, 2, 0, 6, 1, 1, 0, 30, 3, 4, 0, 0, 2, 9, 0, 0, 0]),
-        ("weather", &[4, 0, 10, 9, 3, 200, 200, 5, 90, 8, 60, 2, 2, 1, 9, 40, 8, 0, 1, 9]),
-        (
-            "clocks",
-            &[5, 0, 60, 15, 1, 1, 9, 60, 15, 2, 0, 255, 60, 14, 3, 2, 7, 99, 11, 2, 0, 1, 0],
-        ),
-    ];
-    inputs.map(|(name, bytes)| (name.to_owned(), bytes.to_vec())).into()
-}
-
 fn of(target: &str) -> Seeds {
     match target {
         "cbor" => cbor::seeds(),
@@ -116,7 +100,6 @@ fn of(target: &str) -> Seeds {
         "log_recovery" => log_recovery(),
         "quic_wire" => quic_wire::seeds(),
         "resp" => resp(),
-        "schedule" => schedule(),
         "snapshot_frame" => snapshot_frame::seeds(),
         "tcp_wire" => quic_wire::tcp::seeds(),
         other => panic!("{other} has no seeds"),

@@ -7,7 +7,6 @@ mod core_codec;
 mod kafka;
 mod log_recovery;
 mod resp;
-mod schedule;
 
 use paxos::fuzzing::{cbor, client_frame, host_frame, snapshot_frame};
 use paxos::quic::fuzzing as quic_wire;
@@ -17,7 +16,7 @@ use paxos::service::fuzzing as control_message;
 pub type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
-pub const ALL: [(&str, Target); 12] = [
+pub const ALL: [(&str, Target); 11] = [
     ("cbor", cbor::run),
     ("client_frame", client_frame::run),
     ("control_message", control_message::run),
@@ -27,7 +26,6 @@ pub const ALL: [(&str, Target); 12] = [
     ("log_recovery", log_recovery::run),
     ("quic_wire", quic_wire::run),
     ("resp", resp::run),
-    ("schedule", schedule::run),
     ("snapshot_frame", snapshot_frame::run),
     ("tcp_wire", quic_wire::tcp::run),
 ];

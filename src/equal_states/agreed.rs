@@ -1,6 +1,6 @@
 //! Tells replies and reads whether most voters have had the tables that they come from. Rule H28.
 
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use paxos_core::ids::Slot;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ pub(crate) struct Slots {
 pub(crate) struct Agreed {
     slots: watch::Sender<Slots>,
     has_hint: AtomicBool,
+    /// The last slot that has changed the tables while builds differed.
+    changed: AtomicU64,
 }
 
 impl Agreed {
@@ -34,6 +36,16 @@ impl Agreed {
             slots.agreed = slots.agreed.max(slot);
             is_later
         })
+    }
+
+    /// Call it before the slot is published as applied.
+    pub(crate) fn note_changed(&self, slot: Slot) {
+        self.changed.store(slot.number(), Ordering::Release);
+    }
+
+    /// Returns whether the outcomes of an applied slot still wait for the agreement.
+    pub(crate) fn is_awaited(&self, slot: Slot) -> bool {
+        slot.number() <= self.changed.load(Ordering::Acquire) && slot > self.get().agreed
     }
 
     pub(crate) fn discard_through(&self, slot: Slot) {

@@ -24,7 +24,7 @@ use crate::runtime::shared::Shared;
 use crate::types::error::StreamEnd;
 use crate::types::machine::{Batch, StateMachine};
 
-/// How often a stream looks whether a panic has been confirmed.
+/// How often a stream looks whether the other replicas have confirmed a slot.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// A command that the state machine applied. Its slot and index identify it on every replica.
@@ -101,7 +101,7 @@ struct LogReader<C> {
     slots: AppliedStream<C>,
     /// The rest of the current slot.
     ready: VecDeque<AppliedCommand<C>>,
-    /// That slot, if its outcomes may be those of this replica alone. Rule H22.
+    /// That slot, if its outcomes may be those of this replica alone. Rules H22 and H28.
     unconfirmed: Option<Slot>,
     /// Keeps the replica from skipping a backlog, which would end the stream. Rule N18.
     _token: Arc<()>,
@@ -147,7 +147,7 @@ impl<M: StateMachine> Node<M> {
 }
 
 fn is_unconfirmed(shared: &Shared, slot: Slot) -> bool {
-    shared.unconfirmed_panic().is_some_and(|panic| panic <= slot)
+    shared.unconfirmed_panic().is_some_and(|panic| panic <= slot) || shared.agreed.is_awaited(slot)
 }
 
 /// Fails if the replica is rebuilt instead.
@@ -156,6 +156,7 @@ async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
         if shared.stopped.borrow().is_some() {
             return Err(StreamEnd::Stopped);
         }
+        shared.unapplied.positions(slot)?;
         shared.home.sleep(POLL_PAUSE).await;
     }
     shared.unapplied.positions(slot).map(drop)

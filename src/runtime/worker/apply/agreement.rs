@@ -51,6 +51,7 @@ impl Untyped {
             && slot > self.inbox.shared.committed_at_start
         {
             mixed.changed = slot;
+            self.inbox.shared.agreed.note_changed(slot);
         }
     }
 

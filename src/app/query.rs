@@ -16,7 +16,7 @@ use serde::de::{self, DeserializeOwned, Visitor};
 use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat;
 use crate::types::codec::cbor::item::Item;
-use crate::types::codec::cbor::named::Named;
+use crate::types::codec::cbor::named::outer_name;
 use crate::types::codec::cbor::{self, inspect};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
@@ -38,13 +38,6 @@ impl Warnings {
             problems.report(problem);
         }
     }
-}
-
-/// Returns the names of the value's struct and of those that it only wraps. An enum needs none,
-/// because its bytes name the variant.
-fn names_of(query: &impl Serialize) -> Vec<&'static str> {
-    let types = Named::of(query).unwrap_or_default().types.into_iter();
-    types.map_while(|(offset, name)| (offset == 0).then_some(name)).collect()
 }
 
 /// Returns whether `Q` is an enum with `tag`. It serializes as a struct, but names its variant.
@@ -74,7 +67,8 @@ impl<'de> de::Deserializer<'de> for Describer {
 
 pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<Vec<u8>, CodecError> {
     let mut bytes = cbor::encode(query)?;
-    cbor::append(&names_of(query).first(), DEFAULT_NESTING_MAX, &mut bytes)?;
+    // An enum needs no name, because its bytes name the variant.
+    cbor::append(&outer_name(query, None), DEFAULT_NESTING_MAX, &mut bytes)?;
     Ok(bytes)
 }
 
@@ -101,8 +95,8 @@ pub(super) fn decode<Q: Serialize + DeserializeOwned>(
 
 /// Two structs can have the same fields and answer type, so only the name tells them apart.
 fn other_name<Q: Serialize + DeserializeOwned>(query: &Q, sent: &str) -> Option<Problem> {
-    let names = names_of(query);
-    let served = names.first().filter(|_| !names.contains(&sent) && !is_tagged_enum::<Q>())?;
+    let served = outer_name(query, Some(sent));
+    let served = served.filter(|served| *served != sent && !is_tagged_enum::<Q>())?;
 
     let cause = format!("a client's query `{sent:.100}` was answered as a `{served}`");
     let remedy = format!(

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "service")]
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::{Either, ready};
 use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
@@ -106,16 +107,17 @@ impl<M: StateMachine> Client<M> {
         Self { shared, codec, requests, timeout: None, time_elsewhere: Duration::ZERO, bucket }
     }
 
-    /// Returns a client of the same node for a remote caller's request, with that caller's fair
-    /// share. After `patience`, the request ends unless this node makes headway.
-    pub(crate) fn for_request(
-        &self,
+    /// Prepares this client for a remote caller's request, with that caller's fair share. After
+    /// `patience`, the request ends unless this node makes headway.
+    pub(crate) fn set_request(
+        &mut self,
         bucket: ClientBucket,
         timeout: Duration,
         patience: Option<Duration>,
-    ) -> Self {
-        let time_elsewhere = timeout.saturating_sub(patience.unwrap_or(timeout));
-        Self { timeout: Some(timeout), time_elsewhere, bucket, ..self.clone() }
+    ) {
+        self.bucket = bucket;
+        self.timeout = Some(timeout);
+        self.time_elsewhere = timeout.saturating_sub(patience.unwrap_or(timeout));
     }
 
     /// Sets this client's request timeout. A timeout is reported at most 100 ms late, also while
@@ -314,26 +316,27 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
-    /// Sends one attempt of an encoded command, outside any session if `name` is `None`.
-    pub(crate) async fn attempt_encoded<T: Send + 'static>(
+    /// Sends one attempt of an encoded command at once, outside any session if `name` is `None`.
+    pub(crate) fn attempt_encoded<T: Send + 'static>(
         &self,
         name: Option<SessionRequest>,
         payload: Payload,
         reply_to: ReplyTo<M, T>,
         timeline: &Timeline,
-    ) -> Result<Applied<T>, ClientError> {
+    ) -> impl Future<Output = Result<Applied<T>, ClientError>> + use<M, T> {
         let tag = match name {
             None => SessionTag::Single,
             Some(SessionRequest { session, request, acknowledged_below }) => {
                 let kind = CommandKind::InSession { session, request };
                 timeline.set_session(kind);
                 if !founding::is_for_machine(kind) {
-                    return Err(ClientError::Rejected(Rejection::SessionUnknown));
+                    let unknown = ClientError::Rejected(Rejection::SessionUnknown);
+                    return Either::Left(ready(Err(unknown)));
                 }
                 SessionTag::Explicit(kind, acknowledged_below)
             }
         };
-        self.send_once(tag, payload, self.deadline(), reply_to, timeline).await
+        Either::Right(self.send_once(tag, payload, self.deadline(), reply_to, timeline))
     }
 
     /// Replicates a control command, which the state machine does not see.
@@ -496,15 +499,15 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Sends a command once, outside the node's session.
-    async fn send_once<T: Send + 'static>(
+    fn send_once<T: Send + 'static>(
         &self,
         tag: SessionTag,
         payload: Payload,
         deadline: Time,
         reply_to: ReplyTo<M, T>,
         timeline: &Timeline,
-    ) -> Result<Applied<T>, ClientError> {
-        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to, timeline).await;
+    ) -> impl Future<Output = Result<Applied<T>, ClientError>> + use<M, T> {
+        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to, timeline);
         outcome.map_err(|failed| failed.error)
     }
 

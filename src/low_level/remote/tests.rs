@@ -25,7 +25,7 @@ use self::frames::errors;
 use self::server::{AMPLE, greeted_conn};
 use crate::low_level::remote::client::call::{Call, CallKind};
 use crate::low_level::remote::client::calls::{Calls, Timeouts};
-use crate::low_level::remote::client::progress::{OutcomeReceiver, Phase, Progress};
+use crate::low_level::remote::client::progress::{CallState, OutcomeReceiver, Phase, Progress};
 use crate::low_level::remote::server::connection::{LinkLimits, ServerConn};
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, Hello, LENGTH_BYTES, Operation, ProtocolError, Request,
@@ -102,30 +102,27 @@ impl Harness {
         }
     }
 
-    fn push(&mut self, kind: CallKind) -> (Progress, Answered) {
-        let progress = Progress::new();
-        let (answer, answered) = progress.channel();
+    fn push(&mut self, kind: CallKind) -> (CallState, Answered) {
+        let (progress, answered) = Progress::begin();
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let deadline = self.now + Duration::from_secs(5);
         let number = None;
         let uncertainty = None;
-        let told = progress.clone();
         let timeline = Timeline::default();
-        let call =
-            Call { kind, deadline, progress: told, answer, permit, number, uncertainty, timeline };
+        let call = Call { kind, deadline, progress, permit, number, uncertainty, timeline };
         self.calls.push(call);
-        (progress, answered)
+        (answered.state.clone(), answered)
     }
 
-    fn command(&mut self) -> (Progress, Answered) {
+    fn command(&mut self) -> (CallState, Answered) {
         self.push(CallKind::AtMostOnce(Payload::one(Bytes::from_static(b"c"))))
     }
 
-    fn once(&mut self) -> (Progress, Answered) {
+    fn once(&mut self) -> (CallState, Answered) {
         self.push(CallKind::ExactlyOnce(Payload::one(Bytes::from_static(b"o"))))
     }
 
-    fn read(&mut self) -> (Progress, Answered) {
+    fn read(&mut self) -> (CallState, Answered) {
         self.push(CallKind::Read(Consistency::Linearizable, Bytes::from_static(b"q")))
     }
 

@@ -35,9 +35,7 @@ where
     T: Serialize + DeserializeOwned,
 {
     let check = |bytes: &[u8], shape| verify::<T>(bytes, shape, limits);
-    write(value, limits, check, |bytes| {
-        short_lived::copy(&bytes).unwrap_or_else(|| into_bytes(bytes))
-    })
+    write(value, limits, check, into_short_lived)
 }
 
 /// Like [`encode_to_bytes`], but appends to `out`.
@@ -50,9 +48,9 @@ pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(
     write(value, limits, check, |bytes| out.extend_from_slice(&bytes))
 }
 
-/// Encodes a value that cannot be decoded here: a query, or an answer.
+/// Encodes a value that cannot be decoded here: a query, or an answer. Its bytes are [`short_lived`].
 pub(crate) fn encode_one_way<T: Serialize>(value: &T, limits: Limits) -> Result<Bytes, CodecError> {
-    write(value, limits, |_, _| Ok(()), into_bytes)
+    write(value, limits, |_, _| Ok(()), into_short_lived)
 }
 
 /// Encodes a reply for [`decode_kept`]. Every replica keeps every reply and few are read again, so
@@ -88,6 +86,10 @@ pub(crate) fn decode<T: DeserializeOwned>(
 
 fn into_bytes(bytes: Cow<'_, [u8]>) -> Bytes {
     bytes.into_owned().into()
+}
+
+fn into_short_lived(bytes: Cow<'_, [u8]>) -> Bytes {
+    short_lived::copy(&bytes).unwrap_or_else(|| into_bytes(bytes))
 }
 
 fn write<T: Serialize, R>(

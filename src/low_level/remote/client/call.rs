@@ -7,7 +7,7 @@ use paxos_core::ids::{GroupId, ReplicaId, SessionId, SessionTtl};
 use paxos_core::value::CommandKind;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::low_level::remote::client::progress::{OutcomeSender, Progress};
+use crate::low_level::remote::client::progress::Progress;
 use crate::low_level::remote::client::session::Number;
 use crate::low_level::remote::wire::{GROUP_BYTES, Operation, Version};
 use crate::runtime::pipeline::timeline::{Stage, Timeline};
@@ -50,7 +50,6 @@ pub(crate) struct Call {
     pub(crate) kind: CallKind,
     pub(crate) deadline: Instant,
     pub(crate) progress: Progress,
-    pub(crate) answer: OutcomeSender,
     /// The call's share of `requests_max`, released on drop.
     #[expect(dead_code, reason = "held only to be dropped")]
     pub(crate) permit: OwnedSemaphorePermit,
@@ -89,7 +88,7 @@ pub(crate) fn note_sent(
 
 impl Call {
     pub(crate) fn is_over(&self, now: Instant) -> bool {
-        self.answer.is_closed() || self.deadline <= now
+        self.progress.is_closed() || self.deadline <= now
     }
 
     /// Returns the group that the call is routed to, if it is.

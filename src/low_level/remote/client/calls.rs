@@ -10,7 +10,7 @@
 //! - Commands and reads cannot starve each other.
 //! - The client leaves a node that is silent or turns a request away, never one that is only slow.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -18,6 +18,7 @@ use paxos_core::ids::{GroupId, SessionTtl};
 
 use crate::low_level::remote::after;
 use crate::low_level::remote::client::call::{Call, CallKind, note_sent};
+use crate::low_level::remote::client::numbered::Numbered;
 use crate::low_level::remote::client::options::{ATTEMPT_TIMEOUT, RemoteOptions};
 use crate::low_level::remote::client::session::Session;
 use crate::low_level::remote::wire::{
@@ -62,7 +63,7 @@ pub(crate) struct Link {
     welcome: Option<Welcome>,
     hello: Hello,
     assembler: Assembler,
-    sent: BTreeMap<u64, InFlight>,
+    sent: Numbered<InFlight>,
     /// The number of long polls in `sent`.
     waits: usize,
     /// The number of answers in the bytes that were received last.
@@ -236,7 +237,7 @@ impl Calls {
 
     fn finish(&mut self, call: Call, outcome: Outcome) {
         self.forget(&call);
-        call.answer.send(outcome);
+        call.progress.finish(outcome);
     }
 
     /// Starts a new link by queuing the greeting.
@@ -248,7 +249,7 @@ impl Calls {
             welcome: None,
             hello,
             assembler: Assembler::new(GREETING_BYTES_MAX),
-            sent: BTreeMap::new(),
+            sent: Numbered::new(),
             waits: 0,
             answered_together: 0,
             out,
@@ -403,7 +404,7 @@ impl Calls {
             return self.finish(call, Err(error));
         }
 
-        if call.is_over(now) || !call.progress.send() {
+        if call.deadline <= now || !call.progress.send() {
             return self.forget(&call);
         }
 
@@ -475,7 +476,7 @@ impl Calls {
 
         let due = after(now, first_limit.saturating_add(LATE_MAX));
         link.waits += usize::from(matches!(&sent, Sent::Call(call) if call.kind.is_wait()));
-        link.sent.insert(number, InFlight { sent, sent_at: now, due });
+        link.sent.push(number, InFlight { sent, sent_at: now, due });
     }
 
     /// Processes bytes received from the link.
@@ -502,7 +503,7 @@ impl Calls {
                     link.answered_together = answered;
 
                     let in_flight =
-                        link.sent.remove(&number).ok_or(ProtocolError::Number(number))?;
+                        link.sent.remove(number).ok_or(ProtocolError::Number(number))?;
                     if in_flight.measures_delay(&outcome, link.working_at, now) {
                         let took = now.saturating_duration_since(in_flight.sent_at);
                         self.timeouts.on_answer(took);
@@ -525,7 +526,7 @@ impl Calls {
                 }
                 Frame::Goodbye if link.welcome.is_some() => {
                     link.leaves_at = Some(now);
-                    let sent = core::mem::take(&mut link.sent);
+                    let sent = core::mem::replace(&mut link.sent, Numbered::new());
                     link.waits = 0;
                     self.requeue_unaccepted(sent);
                 }
@@ -543,7 +544,7 @@ impl Calls {
     }
 
     /// Requeues the requests that the node did not accept before its `Goodbye`.
-    fn requeue_unaccepted(&mut self, sent: BTreeMap<u64, InFlight>) {
+    fn requeue_unaccepted(&mut self, sent: Numbered<InFlight>) {
         for in_flight in sent.into_values().rev() {
             match in_flight.sent {
                 Sent::Opening => self.session.answered(false),

@@ -6,6 +6,7 @@ pub(crate) mod channel;
 pub(crate) mod dial;
 mod explicit_sessions;
 mod former;
+mod numbered;
 pub(crate) mod options;
 pub(super) mod progress;
 mod reconnect;

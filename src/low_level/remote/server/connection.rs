@@ -12,7 +12,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, BytesMut};
 
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
@@ -61,7 +61,7 @@ pub(crate) struct ServerConn {
     pub(crate) removes_defaults: bool,
     assembler: Assembler,
     /// Received bytes that are not parsed yet.
-    unread: Bytes,
+    unread: BytesMut,
     open: BTreeMap<u64, Open>,
     open_bytes: usize,
     open_waits: usize,
@@ -83,7 +83,7 @@ impl ServerConn {
             frame_max: None,
             removes_defaults: false,
             assembler: Assembler::new(GREETING_BYTES_MAX),
-            unread: Bytes::new(),
+            unread: BytesMut::new(),
             open: BTreeMap::new(),
             open_bytes: 0,
             open_waits: 0,
@@ -115,7 +115,7 @@ impl ServerConn {
     /// Buffers received bytes. Call it only while [`ServerConn::wants_bytes`] is true.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         assert!(self.unread.is_empty(), "earlier input must be parsed first");
-        self.unread = Bytes::copy_from_slice(bytes);
+        self.unread.extend_from_slice(bytes);
     }
 
     /// Returns the next complete request, if the limits allow another.
@@ -123,7 +123,8 @@ impl ServerConn {
         while self.has_capacity() {
             let mut rest = &self.unread[..];
             let body = self.assembler.next(&mut rest)?;
-            self.unread = self.unread.slice(self.unread.len() - rest.len()..);
+            let parsed = self.unread.len() - rest.len();
+            self.unread.advance(parsed);
 
             let Some(body) = body else { break };
             match wire::decode(body)? {
@@ -188,6 +189,10 @@ impl ServerConn {
         Ok(())
     }
 
+    pub(crate) fn owes_answers(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Returns whether the client relies on [`ServerConn::tick`].
     pub(crate) fn needs_ticks(&self) -> bool {
         self.open_patient > 0
@@ -234,7 +239,7 @@ impl ServerConn {
     /// Queues `Goodbye` once all accepted requests are answered. Returns true when all output is
     /// sent.
     pub(crate) fn leave(&mut self) -> bool {
-        if !self.open.is_empty() {
+        if self.owes_answers() {
             return false;
         }
 

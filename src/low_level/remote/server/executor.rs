@@ -5,11 +5,12 @@
 //! - Requests go through [`Client`], like local ones, but in sessions that no node uses.
 //! - A command is proposed only after the codec has decoded it.
 
-use core::pin::Pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, SessionId, Slot};
 use serde::Serialize;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 use crate::low_level::node::Node;
 use crate::low_level::node::client::{Client, ReplyTo};
+use crate::low_level::remote::server::future_set::FutureSet;
 use crate::low_level::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::timeline::Kind;
@@ -46,7 +48,7 @@ pub(crate) trait Executor: Send + Sync {
     /// Makes one attempt of a request.
     fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome>;
 
-    /// Returns a runner for commands that name no group, unless they need [`Executor::execute`].
+    /// Returns a link's runner for requests that name no group, unless they need [`Executor::execute`].
     fn runner(&self) -> Option<Box<dyn Runner + '_>>;
 
     /// Returns whether requests may name a group, and ask for its version.
@@ -55,28 +57,37 @@ pub(crate) trait Executor: Send + Sync {
     }
 }
 
-type Attempt<'a> = Pin<&'a mut (dyn Future<Output = Outcome> + Send + 'a)>;
-
-/// Makes one attempt after another in the same memory.
+/// Makes many attempts at once, in the memory of those that have ended.
 pub(crate) trait Runner: Send {
-    /// Like [`Executor::execute`].
-    fn run(&mut self, request: Request, requester: Requester) -> Attempt<'_>;
+    /// Like [`Executor::execute`]. The attempt runs during the calls of [`Runner::poll_next`].
+    fn push(&mut self, request: Request, requester: Requester);
+
+    /// Returns the number and the outcome of the next request to end.
+    fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(u64, Outcome)>;
 }
 
 /// The [`Runner`] of the futures that `start` returns.
-struct InPlace<S, F> {
+struct InPlace<M: StateMachine, S, F> {
     start: S,
-    future: Pin<Box<Option<F>>>,
+    running: FutureSet<F>,
+    /// The clients of ended attempts. A new one would write to counts that all links share.
+    spares: Vec<Client<M>>,
 }
 
-impl<S, F> Runner for InPlace<S, F>
+impl<M: StateMachine, S, F> Runner for InPlace<M, S, F>
 where
-    S: Fn(Request, Requester) -> F + Send,
-    F: Future<Output = Outcome> + Send,
+    S: Fn(Option<Client<M>>, Request, Requester) -> F + Send,
+    F: Future<Output = (Client<M>, u64, Outcome)> + Send,
 {
-    fn run(&mut self, request: Request, requester: Requester) -> Attempt<'_> {
-        self.future.set(Some((self.start)(request, requester)));
-        self.future.as_mut().as_pin_mut().expect("it was just set")
+    fn push(&mut self, request: Request, requester: Requester) {
+        self.running.push((self.start)(self.spares.pop(), request, requester));
+    }
+
+    fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(u64, Outcome)> {
+        self.running.poll_next(cx).map(|(client, number, outcome)| {
+            self.spares.push(client);
+            (number, outcome)
+        })
     }
 }
 
@@ -106,12 +117,14 @@ pub(crate) struct NodeExecutor<M: StateMachine> {
 
 impl<M: StateMachine> Executor for NodeExecutor<M> {
     fn execute(&self, request: Request, requester: Requester) -> BoxFuture<'_, Outcome> {
-        Box::pin(self.attempt(request, requester))
+        Box::pin(self.start(None, request, requester).map(|(_, _, outcome)| outcome))
     }
 
     fn runner(&self) -> Option<Box<dyn Runner + '_>> {
-        let start = move |request: Request, requester: Requester| self.attempt(request, requester);
-        Some(Box::new(InPlace { start, future: Box::pin(None) }))
+        let start = move |spare: Option<Client<M>>, request: Request, requester: Requester| {
+            self.start(spare, request, requester)
+        };
+        Some(Box::new(InPlace::<M, _, _> { start, running: FutureSet::new(), spares: Vec::new() }))
     }
 }
 
@@ -126,14 +139,35 @@ impl<M: StateMachine> NodeExecutor<M> {
         }
     }
 
-    async fn attempt(&self, request: Request, requester: Requester) -> Outcome {
+    /// Returns an attempt, which gives its client back with the request's number and outcome.
+    fn start(
+        &self,
+        spare: Option<Client<M>>,
+        request: Request,
+        requester: Requester,
+    ) -> impl Future<Output = (Client<M>, u64, Outcome)> + Send {
         let Requester { bucket, removes_defaults } = requester;
-        let client = self.client.for_request(bucket, request.timeout, request.patience);
-        let done = |slot| Done { slot, payload: Bytes::new() };
+        let Request { number, timeout, patience, mut operation, .. } = request;
+        let mut client = spare.unwrap_or_else(|| self.client.clone());
+        client.set_request(bucket, timeout, patience);
 
-        match request.operation {
-            Operation::Command(name, payload) => {
-                match self.propose(&client, name, payload, removes_defaults).await {
+        async move {
+            let outcome = self.attempt(&client, &mut operation, removes_defaults).await;
+            (client, number, outcome)
+        }
+    }
+
+    /// Takes the payload of `operation`. By value, the future would hold two more copies of that.
+    async fn attempt(
+        &self,
+        client: &Client<M>,
+        operation: &mut Operation,
+        removes_defaults: bool,
+    ) -> Outcome {
+        let done = |slot| Done { slot, payload: Bytes::new() };
+        match *operation {
+            Operation::Command(name, ref mut payload) => {
+                match self.propose(client, name, core::mem::take(payload), removes_defaults).await {
                     // An older client would close the link at an error that it does not know.
                     Err(ClientError::Rejected(Rejection::Unsupported(why)))
                         if !removes_defaults =>
@@ -150,7 +184,7 @@ impl<M: StateMachine> NodeExecutor<M> {
             Operation::Close(session) => {
                 client.close_session(remote_session_id(session)).await.map(done)
             }
-            Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
+            Operation::Read(consistency, ref query) => self.read(client, consistency, query).await,
             Operation::Describe
             | Operation::VersionedRead(..)
             | Operation::Wait(_)

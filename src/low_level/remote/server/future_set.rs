@@ -4,8 +4,8 @@
 //!
 //! - Futures are first polled in the order in which they were added.
 //! - The set has as many entries as it once had futures at the same time.
+//! - Only the first wake after a poll reaches the task, which then takes all woken entries at once.
 
-use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
 
 use futures::task::AtomicWaker;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 pub(super) struct FutureSet<F> {
     entries: Vec<Entry<F>>,
@@ -22,6 +22,8 @@ pub(super) struct FutureSet<F> {
     free: Vec<usize>,
     /// The entries whose future has not been polled.
     added: VecDeque<usize>,
+    /// The entries that were taken from `woken`, and have not been polled since.
+    due: VecDeque<usize>,
     woken: Arc<Woken>,
 }
 
@@ -39,12 +41,6 @@ struct Woken {
     task: AtomicWaker,
 }
 
-impl Woken {
-    fn indexes(&self) -> MutexGuard<'_, VecDeque<usize>> {
-        self.indexes.lock()
-    }
-}
-
 /// The waker of one entry. An earlier future of the entry may still use it.
 struct Signal {
     index: usize,
@@ -54,8 +50,15 @@ struct Signal {
 
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
-        if !self.is_queued.swap(true, Ordering::AcqRel) {
-            self.woken.indexes().push_back(self.index);
+        if self.is_queued.swap(true, Ordering::AcqRel) {
+            return;
+        }
+
+        let mut indexes = self.woken.indexes.lock();
+        let is_first = indexes.is_empty();
+        indexes.push_back(self.index);
+        drop(indexes);
+        if is_first {
             self.woken.task.wake();
         }
     }
@@ -67,11 +70,12 @@ impl<F: Future> FutureSet<F> {
             entries: Vec::new(),
             free: Vec::new(),
             added: VecDeque::new(),
+            due: VecDeque::new(),
             woken: Arc::default(),
         }
     }
 
-    /// Adds a future, which runs during the calls of [`FutureSet::next`].
+    /// Adds a future, which runs during the calls of [`FutureSet::poll_next`].
     pub(super) fn push(&mut self, future: F) {
         let index = self.free.pop().unwrap_or_else(|| self.grow());
         self.entries[index].future.set(Some(future));
@@ -88,31 +92,32 @@ impl<F: Future> FutureSet<F> {
         index
     }
 
-    /// Returns the output of the next future to end, or `None` if there is none. Cancel safe.
-    pub(super) fn next(&mut self) -> impl Future<Output = Option<F::Output>> {
-        poll_fn(|cx| self.poll_next(cx))
-    }
-
-    fn poll_next(&mut self, cx: &Context<'_>) -> Poll<Option<F::Output>> {
+    /// Returns the output of the next future to end. An empty set is pending, and wakes nobody.
+    pub(super) fn poll_next(&mut self, cx: &Context<'_>) -> Poll<F::Output> {
         if self.free.len() == self.entries.len() {
-            return Poll::Ready(None);
+            return Poll::Pending;
         }
-        self.woken.task.register(cx.waker());
-
-        // Later wakes reach the task, so a future that wakes itself cannot keep the thread.
-        let count = self.woken.indexes().len();
         while let Some(index) = self.added.pop_front() {
             if let Poll::Ready(output) = self.poll_entry(index) {
-                return Poll::Ready(Some(output));
+                return Poll::Ready(output);
             }
         }
+        if let Poll::Ready(output) = self.poll_due() {
+            return Poll::Ready(output);
+        }
 
-        for _ in 0..count {
-            let index = self.woken.indexes().pop_front().expect("only the set removes indexes");
+        // Later wakes reach the task, so a future that wakes itself cannot keep the thread.
+        self.woken.task.register(cx.waker());
+        core::mem::swap(&mut self.due, &mut *self.woken.indexes.lock());
+        self.poll_due()
+    }
+
+    fn poll_due(&mut self) -> Poll<F::Output> {
+        while let Some(index) = self.due.pop_front() {
             // Unlike a store, this sees the writes before a wake that found the entry queued.
             self.entries[index].signal.is_queued.swap(false, Ordering::AcqRel);
             if let Poll::Ready(output) = self.poll_entry(index) {
-                return Poll::Ready(Some(output));
+                return Poll::Ready(output);
             }
         }
         Poll::Pending
@@ -133,9 +138,8 @@ impl<F: Future> FutureSet<F> {
 
 #[cfg(test)]
 mod tests {
-    use core::future::ready;
+    use core::future::{poll_fn, ready};
 
-    use futures::FutureExt as _;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -150,15 +154,15 @@ mod tests {
             }
             set.entries[2].waker.wake_by_ref();
 
-            for output in [Some(0), Some(1), Some(2), Some(3), None] {
-                assert_eq!(set.next().now_or_never(), Some(output));
+            for poll in (0..4).map(Poll::Ready).chain([Poll::Pending]) {
+                assert_eq!(set.poll_next(&Context::from_waker(Waker::noop())), poll);
             }
         }
-        assert_eq!((set.entries.len(), set.woken.indexes().len()), (4, 1));
+        assert_eq!((set.entries.len(), set.woken.indexes.lock().len()), (4, 1));
     }
 
     #[test]
-    fn pending_future_delays_no_other() {
+    fn futures_that_end_together_wake_the_task_once_despite_a_pending_one() {
         let (waker, count) = counting_waker();
         let cx = Context::from_waker(&waker);
         let mut set = FutureSet::new();
@@ -166,13 +170,18 @@ mod tests {
         set.push(never);
 
         for number in 1..=3 {
-            let (sender, receiver) = oneshot::channel();
-            set.push(receiver);
+            let senders = [(); 2].map(|()| {
+                let (sender, receiver) = oneshot::channel();
+                set.push(receiver);
+                sender
+            });
             assert!(set.poll_next(&cx).is_pending());
 
-            assert_eq!(sender.send(number), Ok(()));
+            assert_eq!(senders.map(|sender| sender.send(number)), [Ok(()); 2]);
             assert_eq!(count(), number);
-            assert_eq!(set.poll_next(&cx), Poll::Ready(Some(Ok(number))));
+            for _ in 0..2 {
+                assert_eq!(set.poll_next(&cx), Poll::Ready(Ok(number)));
+            }
         }
     }
 

@@ -2,13 +2,12 @@
 
 use core::future::{pending, poll_fn};
 use core::pin::pin;
+use core::task::{Context, Poll, Waker};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use futures::FutureExt as _;
-use parking_lot::{Mutex, MutexGuard};
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -35,17 +34,34 @@ pub(crate) struct Server {
     pub(crate) options: ServeOptions,
 }
 
-/// A link's idle runners. It has at most one for each request that it may have in progress.
-#[derive(Default)]
-struct Runners<'a>(Mutex<Vec<Box<dyn Runner + 'a>>>);
+/// A link's requests in progress.
+struct Running<'a, F> {
+    /// Takes those that name no group and open no session, once the executor has one.
+    runner: Option<Box<dyn Runner + 'a>>,
+    others: FutureSet<F>,
+}
 
-impl<'a> Runners<'a> {
-    fn idle(&self) -> MutexGuard<'_, Vec<Box<dyn Runner + 'a>>> {
-        self.0.lock()
+impl<'a, F: Future<Output = (u64, Outcome)>> Running<'a, F> {
+    fn runner_for(
+        &mut self,
+        request: &Request,
+        server: &'a Server,
+    ) -> Option<&mut (dyn Runner + 'a)> {
+        if request.group.is_some() || matches!(request.operation, Operation::Open(..)) {
+            return None;
+        }
+        if self.runner.is_none() {
+            self.runner = server.executor.runner();
+        }
+        self.runner.as_deref_mut()
     }
 
-    fn take(&self, executor: &'a dyn Executor) -> Option<Box<dyn Runner + 'a>> {
-        self.idle().pop().or_else(|| executor.runner())
+    fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(u64, Outcome)> {
+        // Those that came before there was a runner must begin first.
+        match (self.others.poll_next(cx), &mut self.runner) {
+            (Poll::Pending, Some(runner)) => runner.poll_next(cx),
+            (poll, _) => poll,
+        }
     }
 }
 
@@ -86,8 +102,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     // Each link gets its own fair share of the node's queue, so it cannot starve the others.
     let bucket = server.shared.next_bucket();
     let mut conn = ServerConn::new(server.welcome(), server.limits());
-    let runners = Runners::default();
-    let mut running = FutureSet::new();
+    let mut running = Running { runner: None, others: FutureSet::new() };
     let mut buffer = vec![0; READ_BYTES];
     let mut stopped = server.shared.stopped.subscribe();
     let mut has_stopped = false;
@@ -99,13 +114,16 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     let mut tick = pin!(sleep_until(time::now().into()));
     loop {
         while !has_stopped && let Some(next) = conn.next().transpose() {
-            match next {
-                Ok(request) => {
-                    server.counts.requests.fetch_add(1, Ordering::Relaxed);
-                    let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
-                    running.push(server.answer(request, requester, key, &runners));
-                }
+            let mut request = match next {
+                Ok(request) => request,
                 Err(error) => return End::Cut(error.to_string()),
+            };
+            server.counts.requests.fetch_add(1, Ordering::Relaxed);
+            request.timeout = request.timeout.min(server.options.timeout_max);
+            let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
+            match running.runner_for(&request, server) {
+                Some(runner) => runner.push(request, requester),
+                None => running.others.push(server.answer(request, requester, key)),
             }
         }
 
@@ -126,7 +144,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             result = poll_fn(|cx| poll_link(link, cx, out, into.as_deref_mut())), if is_due => {
                 Event::LinkIo(result)
             }
-            Some((number, outcome)) = running.next() => Event::Answered(number, outcome),
+            (number, outcome) = poll_fn(|cx| running.poll_next(cx)) => Event::Answered(number, outcome),
             _ = stopped.wait_for(Option::is_some), if !has_stopped => Event::NodeStopped,
             () = &mut tick, if needs_ticks => Event::Tick,
             () = wait_until(limit) => Event::TimedOut,
@@ -155,19 +173,20 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
 
 /// Queues all further answers that are ready, so that they share one write.
 async fn collect_answers(
-    running: &mut FutureSet<impl Future<Output = (u64, Outcome)>>,
+    running: &mut Running<'_, impl Future<Output = (u64, Outcome)>>,
     conn: &mut ServerConn,
 ) {
     let mut has_yielded = false;
-    loop {
-        match running.next().now_or_never() {
-            Some(Some((number, outcome))) => conn.answer(number, outcome),
+    while conn.owes_answers() {
+        let poll = running.poll_next(&Context::from_waker(Waker::noop()));
+        match poll {
+            Poll::Ready((number, outcome)) => conn.answer(number, outcome),
+            Poll::Pending if has_yielded => return,
             // The apply task may be halfway through the replies of a slot.
-            None if !has_yielded => {
+            Poll::Pending => {
                 has_yielded = true;
                 tokio::task::yield_now().await;
             }
-            Some(None) | None => return,
         }
     }
 }
@@ -205,12 +224,11 @@ impl Server {
         }
     }
 
-    async fn answer<'a>(
-        &'a self,
-        mut request: Request,
+    async fn answer(
+        &self,
+        request: Request,
         requester: Requester,
         key: Option<KeyPin>,
-        runners: &Runners<'a>,
     ) -> (u64, Outcome) {
         let number = request.number;
         let group = request.group.unwrap_or(self.identity.group);
@@ -220,17 +238,7 @@ impl Server {
             return (number, Err(ClientError::Rejected(Rejection::Busy)));
         }
 
-        request.timeout = request.timeout.min(self.options.timeout_max);
         let is_routed = request.group.is_some();
-        if !is_routed
-            && matches!(request.operation, Operation::Command(..))
-            && let Some(mut runner) = runners.take(&*self.executor)
-        {
-            let outcome = runner.run(request, requester).await;
-            runners.idle().push(runner);
-            return (number, outcome);
-        }
-
         let outcome = self.executor.execute(request, requester).await;
 
         // A client retries often while a group has no reachable replica, and opens nothing.

@@ -1,6 +1,6 @@
 //! Encodes a value with the names of its types, which CBOR leaves out.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use std::io;
 
 use serde::Serialize;
@@ -10,12 +10,14 @@ use super::writer::{self, Form, Mark};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
 #[derive(Default)]
+#[cfg_attr(not(feature = "tables"), allow(dead_code, reason = "only keys of tables need it"))]
 pub(crate) struct Named {
     pub(crate) bytes: Vec<u8>,
     /// The offset and the name of each struct, in order, the outer ones first.
     pub(crate) types: Vec<(usize, &'static str)>,
 }
 
+#[cfg_attr(not(feature = "tables"), allow(dead_code, reason = "only keys of tables need it"))]
 impl Named {
     pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
         let named = RefCell::new(Self::default());
@@ -26,18 +28,38 @@ impl Named {
             }
         };
 
-        let output = Output(&named);
+        let output = Output(|bytes: &[u8]| named.borrow_mut().bytes.extend_from_slice(bytes));
         writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(&observer))
             .map_err(|fault| error::<T>("encode", fault))?;
         Ok(named.take())
     }
 }
 
-struct Output<'a>(&'a RefCell<Named>);
+/// Returns the name of the value's struct or, if `preferred` is among them, of one that it only wraps.
+pub(crate) fn outer_name<T: Serialize>(value: &T, preferred: Option<&str>) -> Option<&'static str> {
+    let found = Cell::new(None);
+    let has_bytes = Cell::new(false);
+    let observer = |mark: Mark| {
+        if let Mark::Type(name) = mark
+            && !has_bytes.get()
+            && (found.get().is_none() || preferred == Some(name))
+        {
+            found.set(Some(name));
+        }
+    };
 
-impl io::Write for Output<'_> {
+    let output = Output(|bytes: &[u8]| has_bytes.set(has_bytes.get() || !bytes.is_empty()));
+    writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(&observer))
+        .ok()?;
+    found.get()
+}
+
+struct Output<F>(F);
+
+impl<F: Fn(&[u8])> io::Write for Output<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.borrow_mut().bytes.write(bytes)
+        self.0(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

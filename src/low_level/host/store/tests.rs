@@ -24,6 +24,8 @@ use paxos_core::value::{Batch, Command, Value};
 
 use super::*;
 use crate::base::clock::SystemClock;
+#[cfg(feature = "service")]
+use crate::service::tests::simulate;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

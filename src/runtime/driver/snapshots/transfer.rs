@@ -398,6 +398,10 @@ impl Snapshots {
         self.end_copy(deps.env, deps.links, false, now);
         self.receiver.restored();
         self.trim_and_prune(deps, now);
+        if installed.is_ok() && self.on_disk.is_none() {
+            // The log reports the slot as applied only later, and the next download needs the space.
+            self.remove_older(deps, meta.slot, now);
+        }
         installed.is_ok()
     }
 

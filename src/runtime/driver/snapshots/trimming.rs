@@ -43,9 +43,8 @@ impl Snapshots {
         Ok(self.trimmed)
     }
 
-    /// Removes old snapshots that no peer is reading, and returns the last slot that may be trimmed.
-    fn prune(&mut self, deps: &Deps<'_>, now: Time) -> Slot {
-        let Some(newest) = self.newest_held(deps.log.reported()) else { return Slot::ZERO };
+    /// Removes the snapshots that no peer is reading, below the `newest` that the state machine includes.
+    pub(super) fn remove_older(&mut self, deps: &Deps<'_>, newest: Slot, now: Time) {
         self.senders.forget_silent(now);
 
         // Removing an image that a peer is reading would restart its download, perhaps forever.
@@ -59,6 +58,12 @@ impl Snapshots {
         {
             self.submit_snapshot_job(SnapshotJob::Remove { below, spared });
         }
+    }
+
+    /// Removes old snapshots, and returns the last slot that may be trimmed.
+    fn prune(&mut self, deps: &Deps<'_>, now: Time) -> Slot {
+        let Some(newest) = self.newest_held(deps.log.reported()) else { return Slot::ZERO };
+        self.remove_older(deps, newest, now);
 
         let lowest_peer_prefix = deps.replica.peer_prefixes().map(|(_, prefix)| prefix).min();
         self.trimmable(deps.log.reported(), lowest_peer_prefix, &deps.env.options)

@@ -144,7 +144,7 @@ fn groups_that_replace_their_images_at_once_fit_the_disk() {
         try_join_all(nodes.iter().map(|node| node.trim(None))).await.unwrap();
     };
 
-    crate::service::tests::simulate(async {
+    simulate(async {
         let hosts = join_all([1, 2, 3].map(&start)).await;
         replace_images(&hosts[2].1).await;
         hosts[2].0.shutdown().await;
@@ -153,10 +153,11 @@ fn groups_that_replace_their_images_at_once_fit_the_disk() {
         }
 
         let (_host, nodes) = start(3).await;
-        // The counters are the host's.
-        until("the downloads", || nodes[0].metrics().snapshots_restored == GROUPS).await;
-        let pieces = nodes[0].metrics().snapshot_bytes_received / SEGMENT_BYTES_MIN;
-        assert_eq!(pieces, GROUPS * PIECES as u64, "no download began again");
+        for node in &nodes {
+            until("a download", || node.metrics().snapshots_restored > 0).await;
+            let pieces = node.metrics().snapshot_bytes_received / SEGMENT_BYTES_MIN;
+            assert_eq!(pieces, PIECES as u64, "no download began again");
+        }
     });
 }
 

@@ -60,7 +60,7 @@ fn h28_write_that_only_an_edited_index_accepts_is_neither_answered_nor_read() {
 #[test]
 fn h28_answered_write_outlasts_kills_and_a_rollback() {
     simulate(async {
-        for (is_third_down, killed) in [(true, &[1][..]), (true, &[0, 1]), (false, &[0, 1, 2])] {
+        for (is_third_down, first_rolled_back) in [(true, 1), (true, 0), (false, 0)] {
             let cluster = TestCluster::new(3).unwrap();
             let nodes = cluster.start_tables::<Register<0>>().await.unwrap();
             assert_eq!(nodes[0].execute("ada".to_owned()).await, Ok(Ok(true)));
@@ -72,16 +72,24 @@ fn h28_answered_write_outlasts_kills_and_a_rollback() {
             sleep(Duration::from_secs(5)).await;
 
             assert_eq!(edited.execute("Ada".to_owned()).await, Ok(Ok(true)));
-            kill(&cluster, killed).await;
-            for index in killed {
+            kill(&cluster, &[0, 1, 2]).await;
+            for index in 0..3 {
                 // Release 0.1.8 does not read the digest in it.
-                fs::remove_file(cluster.dir(*index).join("audit/0/applied")).unwrap();
+                fs::remove_file(cluster.dir(index).join("audit/0/applied")).unwrap();
             }
 
-            let opening = (killed[0]..3).map(|index| cluster.open_tables::<Register<0>>(index));
+            if first_rolled_back > 0 {
+                cluster.open_tables::<Register<2>>(0).await.unwrap();
+            }
+            let opening =
+                (first_rolled_back..3).map(|index| cluster.open_tables::<Register<0>>(index));
             for node in try_join_all(opening).await.unwrap() {
                 let read = async || node.read(|view| view.len(NAMES)).await.ok();
-                assert_eq!(eventually("a read", read).await, 2, "{killed:?}");
+                assert_eq!(
+                    eventually("a read", read).await,
+                    2,
+                    "{is_third_down} {first_rolled_back}"
+                );
             }
         }
     });

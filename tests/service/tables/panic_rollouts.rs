@@ -16,7 +16,7 @@ use super::hotel::{
     copies, found, has_alarm, initial, restart, rows, warning,
 };
 use super::panics::{GuestIndex, WITH_EMILE, WITHOUT_EMILE, assert_rooms, check_in, expect_panic};
-use super::replays::kill;
+use super::replays::{kill, kill_unsynced};
 
 pub(super) const STUCK: &str = "stuck_at_panic";
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -33,8 +33,8 @@ async fn answer_alone() -> (TestCluster, Vec<HotelNode<FAULTY>>, ReplicaId) {
     let (cluster, _nodes) = found::<FAULTY>(3, FIRST).await;
     let third = restart::<FIXED>(&cluster, 2, FIRST).await;
     let id = third.id().unwrap();
-    assert_eq!(third.execute(check_in("2", EMILE)).await, Ok(Ok(())));
-    kill(&cluster, &[0, 1, 2]).await;
+    let write = async { assert_eq!(third.execute(check_in("2", EMILE)).await, Ok(Ok(()))) };
+    Box::pin(kill_unsynced(&cluster, &[0, 1, 2], 2, write)).await;
 
     let nodes = join_all([0, 1].map(|index| open(&cluster, index))).await;
     let remedy = format!("`paxosctl remove --replica {}`", id.number());

@@ -22,7 +22,7 @@ use super::hotel::{
 use super::map::FILE;
 use super::panic_rollouts::{SECOND, STUCK, open, trim};
 use super::panics::{check_in, expect_panic};
-use super::replays::kill;
+use super::replays::{kill, kill_unsynced};
 
 const TENANT: GroupId = GroupId::new(7);
 
@@ -206,8 +206,8 @@ fn automatic_repair_of_a_group_keeps_the_only_replica_that_has_answered() {
             let corrected = open_host::<FIXED>(&cluster, third).await;
             corrected.ready().await.unwrap();
             let group = corrected.group::<Tables<Hotel<FIXED>>>(TENANT).await.unwrap();
-            assert_eq!(group.execute(check_in("2", EMILE)).await, Ok(Ok(())));
-            kill(&cluster, &all).await;
+            let write = async { assert_eq!(group.execute(check_in("2", EMILE)).await, Ok(Ok(()))) };
+            Box::pin(kill_unsynced(&cluster, &all, third, write)).await;
 
             let others = all.iter().filter(|index| **index != third);
             let hosts = join_all(others.map(|index| open_host::<FAULTY>(&cluster, *index))).await;

@@ -151,6 +151,25 @@ pub(super) async fn kill(cluster: &TestCluster, indexes: &[usize]) {
     }
 }
 
+/// Kills nodes after `write`, and leaves the tables of the node `index` as they were before it. That is how
+/// equal builds leave them, which do not sync before an answer.
+pub(super) async fn kill_unsynced(
+    cluster: &TestCluster,
+    indexes: &[usize],
+    index: usize,
+    write: impl Future<Output = ()>,
+) {
+    let scratch = Scratch::new();
+    let earlier = scratch.path().join("state");
+    let state = cluster.dir(index).join("replica/state");
+    copy_files(&state, &earlier);
+
+    write.await;
+    kill(cluster, indexes).await;
+    fs::remove_dir_all(&state).unwrap();
+    fs::rename(earlier, state).unwrap();
+}
+
 async fn status<const RELEASE: u8>(node: &ShopNode<RELEASE>) -> Result<Status, ClientError> {
     node.read(|view| view.get(ORDERS, &1).expect("the order was placed")).await
 }

@@ -33,6 +33,7 @@ use crate::paths::{LinkPath, Paths};
 use crate::resolve::Resolver;
 use crate::stream_carrier::{BoxFuture, CustomCarrier, Socket};
 use crate::tcp::{self, NO_ADDRESS, ReverseSockets, Target};
+use crate::wire::Code;
 use crate::{bind, dial, tls};
 
 /// Completes the handshake of a socket, within a time limit of its own.
@@ -349,8 +350,10 @@ impl Port {
                     Err(close) if is_quic && (close.by_peer || close.code.is_some()) => {
                         Ok(Err(close))
                     }
-                    // The TCP port is normally closed, or belongs to another program.
-                    Err(_) if !is_quic && is_fallback => Err(None),
+                    // The TCP port is normally closed, or belongs to another program. So a refused
+                    // key is only quoted, and does not count as the node's answer.
+                    Err(close) if !is_quic && is_fallback => Err((close.code == Some(Code::Key))
+                        .then(|| Close::lost(format!("over TCP: {}", close.text)))),
                     Err(close) => Err(Some(close)),
                 }
             });

@@ -61,6 +61,19 @@ async fn cluster_switches_to_tcp_and_back_one_node_at_a_time() {
     }
 }
 
+#[test]
+fn client_with_the_other_transport_is_told_of_its_wrong_secret() {
+    simulate(async {
+        let site = Site::new().await;
+        let _node = alone(site.settings(0).transport([Tcp])).await;
+
+        let stranger =
+            Settings { credentials: Some(Secret::generate().into()), ..site.settings(3) };
+        let error = crate::connect::<Words>(stranger).await.unwrap_err().to_string();
+        assert!(error.contains("over TCP: ") && error.contains("wrong secret"), "{error}");
+    });
+}
+
 #[tokio::test]
 async fn directory_remembers_both_carriers_and_each_serves_clients() {
     let site = Site::new().await;

@@ -361,8 +361,9 @@ where
             let (outcome, ledger) = self.run_with_ledger(seed, &self.setting.limits);
             totals.add(&outcome.totals);
             if let Some(violation) = outcome.violation {
-                // Every finding of the ledger or of a user's check counts as this invariant.
-                let is_finding = violation.invariant == Invariant::Answers;
+                // These cover users' checks and assertions, which their details describe better.
+                let is_finding =
+                    matches!(violation.invariant, Invariant::Answers | Invariant::NoPanic);
                 let cause =
                     if is_finding { violation.detail.clone() } else { violation.to_string() };
                 // The steps are from this run: a nondeterministic machine may not repeat it.

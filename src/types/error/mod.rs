@@ -630,7 +630,10 @@ impl fmt::Display for Listed<'_> {
 pub enum StreamEnd {
     /// The next slot was trimmed from the log or, for a [`crate::CommandStream`], is in a snapshot
     /// that the node restored. Its effect remains in the state.
-    #[error("the requested slot was trimmed; the log begins with {first}")]
+    #[error(
+        "the requested slot was trimmed or is in a restored snapshot, and streams begin with \
+         {first}; read the state again"
+    )]
     Trimmed {
         /// The first slot that can still be streamed.
         first: Slot,

@@ -167,6 +167,8 @@ fn cheap_calls_pass_a_slow_query_of_the_same_client_and_all_run_once() {
         let cluster = default_cluster(4);
         let hosts = start_hosts(&cluster).await;
         let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
+        // The first slow query is to block the leader, to which the client moves by itself.
+        sleep(SECOND).await;
         let groups: [(Group<Chores>, u64); 3] = [
             (client.group(GroupId::new(0)).await.unwrap(), 4),
             (client.group(APP_GROUP).await.unwrap(), 3),

@@ -61,17 +61,17 @@ async fn cluster_switches_to_tcp_and_back_one_node_at_a_time() {
     }
 }
 
-#[test]
-fn client_with_the_other_transport_is_told_of_its_wrong_secret() {
-    simulate(async {
-        let site = Site::new().await;
-        let _node = alone(site.settings(0).transport([Tcp])).await;
+/// In real time, because a simulated network has no QUIC.
+#[tokio::test]
+async fn client_with_the_other_transport_is_told_of_its_wrong_secret() {
+    let site = Site::new().await;
+    let _node = alone(site.settings(0).transport([Tcp])).await;
 
-        let stranger =
-            Settings { credentials: Some(Secret::generate().into()), ..site.settings(3) };
-        let error = crate::connect::<Words>(stranger).await.unwrap_err().to_string();
-        assert!(error.contains("over TCP: ") && error.contains("wrong secret"), "{error}");
-    });
+    let mut stranger = site.settings(3).transport([Quic]);
+    stranger.credentials = Some(Secret::generate().into());
+    stranger.node.request_timeout = Duration::from_secs(1);
+    let error = crate::connect::<Words>(stranger).await.unwrap_err().to_string();
+    assert!(error.contains("over TCP: ") && error.contains("wrong secret"), "{error}");
 }
 
 #[tokio::test]

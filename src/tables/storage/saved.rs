@@ -2,7 +2,7 @@
 //! the entries of an index that is being built.
 //!
 //! The file has no name, and therefore never outlives the process. Reading merges the runs, and keeps
-//! only each run's next key in memory.
+//! only each run's next key and a short buffer in memory.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -22,6 +22,9 @@ const CHECKSUM_BYTES: usize = 4;
 /// The value's length for a key that had no row.
 const ABSENT: u32 = u32::MAX;
 const BUFFER_BYTES: usize = 256 << 10;
+/// A run reads ahead by its share of the first amount, up to the second.
+const READ_AHEAD_BYTES: usize = 512 << 10;
+const RUN_READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct SavedRows {
     /// The file's name until it is open.
@@ -38,9 +41,35 @@ pub(crate) struct SavedRows {
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Run {
     next_key: Bytes,
+    rest: Unread,
+    next_head: [u8; HEAD_BYTES],
+}
+
+/// A range of the file, which begins with the bytes in `buffer`.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Unread {
     start: u64,
     end: u64,
-    next_head: [u8; HEAD_BYTES],
+    buffer: Bytes,
+}
+
+impl Unread {
+    /// Removes the first `len` bytes. If it must read the file, it tries to read at least `read_bytes`.
+    fn take(&mut self, len: usize, file: &File, read_bytes: usize) -> io::Result<Bytes> {
+        if self.buffer.len() < len {
+            let rest = usize::try_from(self.end - self.start).unwrap_or(usize::MAX);
+            if len > rest {
+                return Err(io::Error::other("a record has a wrong length"));
+            }
+
+            let mut buffer = vec![0; read_bytes.clamp(len, rest)];
+            file.read_exact_at(&mut buffer, self.start)?;
+            self.buffer = buffer.into();
+        }
+
+        self.start += len as u64;
+        Ok(self.buffer.split_to(len))
+    }
 }
 
 /// The error has no kind that means damage, because the tables themselves are intact.
@@ -90,7 +119,8 @@ impl SavedRows {
             }
         }
 
-        self.write(&mut buffer).and_then(|()| self.add_run(start, self.len)).map_err(failed)
+        self.write(&mut buffer).map_err(failed)?;
+        self.add_run(Unread { start, end: self.len, buffer: Bytes::new() }).map_err(failed)
     }
 
     /// Removes the first key unless it is after `limit`, and returns its earliest content.
@@ -132,30 +162,28 @@ impl SavedRows {
         self.file.as_ref().expect("a run has been written")
     }
 
-    fn add_run(&mut self, start: u64, end: u64) -> io::Result<()> {
-        if start == end {
+    fn read(&self, from: &mut Unread, len: usize) -> io::Result<Bytes> {
+        let share = READ_AHEAD_BYTES / (self.runs.len() + 1);
+        from.take(len, self.file(), share.min(RUN_READ_AHEAD_BYTES_MAX))
+    }
+
+    fn add_run(&mut self, mut rest: Unread) -> io::Result<()> {
+        if rest.start == rest.end {
             return Ok(());
         }
 
         let mut next_head = [0; HEAD_BYTES];
-        self.file().read_exact_at(&mut next_head, start)?;
-        let (key_len, value_len, _) = parse(&next_head);
-        if (HEAD_BYTES + key_len + value_len.unwrap_or(0)) as u64 > end - start {
-            return Err(io::Error::other("a record has a wrong length"));
-        }
-
-        let mut key = vec![0; key_len];
-        self.file().read_exact_at(&mut key, start + HEAD_BYTES as u64)?;
-        self.runs.push(Reverse(Run { next_key: key.into(), start, end, next_head }));
+        next_head.copy_from_slice(&self.read(&mut rest, HEAD_BYTES)?);
+        let (key_len, ..) = parse(&next_head);
+        let next_key = self.read(&mut rest, key_len)?;
+        self.runs.push(Reverse(Run { next_key, rest, next_head }));
         Ok(())
     }
 
     fn take_record(&mut self) -> io::Result<Change> {
-        let Reverse(run) = self.runs.pop().expect("the caller has seen its key");
-        let (key_len, value_len, hash) = parse(&run.next_head);
-        let value_start = run.start + (HEAD_BYTES + key_len) as u64;
-        let mut value = vec![0; value_len.unwrap_or(0)];
-        self.file().read_exact_at(&mut value, value_start)?;
+        let Reverse(mut run) = self.runs.pop().expect("the caller has seen its key");
+        let (_, value_len, hash) = parse(&run.next_head);
+        let value = self.read(&mut run.rest, value_len.unwrap_or(0))?;
 
         let (stored, fields) = run.next_head.split_at(CHECKSUM_BYTES);
         let checksum = [fields, &run.next_key, &value].into_iter().fold(0, crc32c::crc32c_append);
@@ -163,7 +191,45 @@ impl SavedRows {
             return Err(io::Error::other("a record has a wrong checksum"));
         }
 
-        self.add_run(value_start + value.len() as u64, run.end)?;
-        Ok(value_len.map(|_| Row { value: value.into(), hash }))
+        self.add_run(run.rest)?;
+        Ok(value_len.map(|_| Row { value, hash }))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use testkit::Rng;
+
+    use super::*;
+
+    #[test]
+    fn merged_runs_give_the_earliest_content_of_each_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut saved = SavedRows::new(dir.path().join("runs"), "test");
+        let mut model = BTreeMap::new();
+        let mut rng = Rng::new(1, 1);
+        let content = |change: Change| change.map(|row| (row.value, row.hash));
+
+        for hash in 0..60 {
+            let mut run = BTreeMap::new();
+            for _ in 0..rng.below(40) {
+                let key = Bytes::from(rng.below(1000).to_string().repeat(rng.pick(&[1, 1, 900])));
+                let len = rng.pick(&[0, 1, 700, RUN_READ_AHEAD_BYTES_MAX + 1]);
+                let row = Row { value: vec![rng.below(256) as u8; len].into(), hash };
+                run.insert(key, rng.permille(800).then_some(row));
+            }
+            saved.append(run.clone().into_iter().map(Ok)).unwrap();
+            for (key, change) in run {
+                model.entry(key).or_insert(content(change));
+            }
+
+            for _ in 0..if hash == 59 { model.len() + 1 } else { 5 } {
+                let first = saved.take_first(None).unwrap();
+                assert_eq!(first.map(|(key, change)| (key, content(change))), model.pop_first());
+            }
+        }
     }
 }

@@ -107,8 +107,10 @@ pub(super) async fn serve(
         // The transport's frames are known to hold a batch.
         bytes_max: groups.settings.config.batch_bytes_max.min(CALL_BYTES_MAX / 2),
     };
-    while let Ok(Some(read)) = timeout(IDLE_TIMEOUT, reads.recv()).await {
+    loop {
+        // Each chunk is read while the backup writes the one before it.
         let chunk = chunks.next().await;
+        let Ok(Some(read)) = timeout(IDLE_TIMEOUT, reads.recv()).await else { break };
         let has_more = chunk.as_ref().is_ok_and(|chunk| !chunk.is_empty());
         if read.send(chunk).is_err() || !has_more {
             break;

@@ -12,8 +12,9 @@ use super::key::{self, Borrows, Key, Prefix, TextPrefix};
 use super::schema::{Declared, Table, Value, starting_with};
 use super::view::View;
 use crate::tables::storage::database::End;
-use crate::tables::storage::rows::{Bounds, PREFIX_BYTES, Row};
-use crate::tables::storage::scan::Scan;
+use crate::tables::storage::rows::{Bounds, PREFIX_BYTES};
+use crate::tables::storage::scan::{FoundKey, Scan};
+use crate::tables::storage::state::Source;
 
 impl View {
     /// Returns the rows with keys in `range`, in order. `..` gives all of them, and a range that
@@ -159,7 +160,7 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
     fn beyond(mut self, end: End, key: Option<&K>) -> Self {
         if let Some(key) = key {
             let encoded = self.view.encode_bound(self.keys, key);
-            self.scan.skip_through(end, [self.start(), &encoded[PREFIX_BYTES..]].concat().into());
+            self.scan.skip_through(end, &[self.start(), &encoded[PREFIX_BYTES..]].concat());
         }
         self
     }
@@ -184,37 +185,39 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
 
     /// The bytes of an untagged enum's variant can begin with those of another, so a lookup in an
     /// index passes over the entries whose derived key has another length.
-    fn next_match(&mut self, end: End) -> Option<(Bytes, Row)> {
+    fn next_match(&mut self, end: End) -> Option<(FoundKey<'a>, Source<'a>)> {
         loop {
-            let (key, row) = self.view.or_unwind(self.scan.next(end))?;
-            if self.start.as_ref().is_none_or(|start| start.len() as u64 == row.hash) {
-                return Some((key, row));
+            let (key, source) = self.view.or_unwind(self.scan.advance(end))?;
+            if self.start.as_ref().is_none_or(|start| start.len() as u64 == source.head().hash) {
+                return Some((key, source));
             }
         }
     }
 
     fn read(&mut self, end: End) -> Option<(K, V)> {
         let view = self.view;
-        let (key, mut row) = self.next_match(end)?;
+        let (found, source) = self.next_match(end)?;
+        let key = found.bytes();
         if self.is_checked
-            && let Some(previous) = self.passed[end as usize].replace(key.clone())
+            && let Some(previous) = self.passed[end as usize].replace(found.to_shared())
         {
-            view.check_successive(self.keys, &previous, &key);
-        }
-        if let Some(table) = self.indexed {
-            row = view.or_fail(row_of_entry(view, self.keys, table, &key[row.hash as usize..]));
+            view.check_successive(self.keys, &previous, key);
         }
 
-        let key = self.keys.decode_key(&key[self.start().len() - PREFIX_BYTES..]);
+        let decode_key = || self.keys.decode_key::<K>(&key[self.start().len() - PREFIX_BYTES..]);
+        let Some(table) = self.indexed else {
+            return Some((view.or_unwind(decode_key()), view.decode(self.keys, key, &source)));
+        };
+
+        let row_key = [&table.prefix[..], &key[source.head().hash as usize..]].concat();
+        let row = view.or_fail(row_of_entry(view, self.keys, &row_key));
         // No check at the start covers the keys of an index.
-        let key = if self.indexed.is_some() { view.or_fail(key) } else { view.or_unwind(key) };
-        let table = self.indexed.unwrap_or(self.keys);
-        Some((key, view.or_unwind(table.decode(&row, view.is_for_command))))
+        Some((view.or_fail(decode_key()), view.decode(table, &row_key, &row)))
     }
 }
 
-fn row_of_entry(view: &View, index: &Declared, table: &Declared, key: &[u8]) -> io::Result<Row> {
-    view.state.row(&[&table.prefix, key].concat())?.ok_or_else(|| {
+fn row_of_entry<'a>(view: &'a View, index: &Declared, key: &[u8]) -> io::Result<Source<'a>> {
+    view.state.find(key)?.ok_or_else(|| {
         index.error("it lists a removed row; its function must depend only on its arguments")
     })
 }

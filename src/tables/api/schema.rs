@@ -284,7 +284,17 @@ impl Declared {
 
     /// Decodes a value. For a command, which may write it back, it must keep all its data.
     pub(crate) fn decode<V: Value>(&self, row: &Row, is_for_command: bool) -> io::Result<V> {
-        let (value, may_lack_data) = stored::decode(&row.value).map_err(|error| {
+        self.decode_bytes(&row.value, row.hash, is_for_command)
+    }
+
+    /// Like [`Declared::decode`], for a row's value and hash.
+    pub(crate) fn decode_bytes<V: Value>(
+        &self,
+        bytes: &[u8],
+        hash: u64,
+        is_for_command: bool,
+    ) -> io::Result<V> {
+        let (value, may_lack_data) = stored::decode(bytes).map_err(|error| {
             self.error(format_args!(
                 "{error}; if the type has changed, give new fields `#[serde(default)]` and renamed \
                  ones `#[serde(rename)]`"
@@ -292,7 +302,7 @@ impl Declared {
         })?;
 
         if is_for_command && may_lack_data {
-            self.check_kept(row, &value)?;
+            self.check_kept(&Row { value: Bytes::copy_from_slice(bytes), hash }, &value)?;
         }
         Ok(value)
     }

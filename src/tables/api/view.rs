@@ -6,6 +6,7 @@
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,7 @@ use super::progress::Step;
 use super::schema::{AnyTable, Declared, Schema, Table, Value};
 use super::watchers::{self, CLOCK, EVERYTHING, TableSet, Watchers};
 use crate::service::StateDir;
-use crate::tables::storage::state::State;
+use crate::tables::storage::state::{Source, State};
 
 /// Whoever waits for a read.
 pub(crate) trait Caller: Send + Sync {
@@ -101,8 +102,16 @@ impl View {
     ) -> Option<V> {
         let table = self.declared(table);
         let (key, _) = self.or_refuse(table.encode_key(key))?;
-        let row = self.or_unwind(self.state.row(&key))?;
-        Some(self.or_unwind(table.decode(&row, self.is_for_command)))
+        let source = self.or_unwind(self.state.find(&key))?;
+        Some(self.decode(table, &key, &source))
+    }
+
+    /// Decodes the value of the row with this key.
+    pub(crate) fn decode<V: Value>(&self, table: &Declared, key: &[u8], source: &Source<'_>) -> V {
+        let decode = |value: Cow<'_, [u8]>| {
+            table.decode_bytes(&value, source.head().hash, self.is_for_command)
+        };
+        self.or_unwind(source.value(key).and_then(decode))
     }
 
     /// Returns whether the table has a key, without decoding its value.

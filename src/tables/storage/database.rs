@@ -9,7 +9,8 @@
 //!   rows run ahead of them, but only in volatile commits, which a crash or a drop undoes together.
 //! - A file gets its final name only when it is complete and durable.
 
-use core::ops::Deref;
+use core::ops::Bound;
+use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinitio
 use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
 use super::page_cache::Replacing;
-use super::rows::{Bounds, Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
+use super::rows::{Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
 use crate::types::error::panic_message;
 
@@ -531,6 +532,15 @@ impl End {
 /// A position in a range of a [`Reader`].
 pub(crate) struct Cursor(redb::Range<'static, Slice, Slice>);
 
+/// A key in its page.
+pub(crate) struct StoredKey(redb::AccessGuard<'static, Slice>);
+
+impl StoredKey {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        self.0.value()
+    }
+}
+
 /// A row whose parts have not been read.
 pub(crate) struct Entry(redb::AccessGuard<'static, Slice>);
 
@@ -568,8 +578,13 @@ impl Reader {
         call(&self.file, || Ok(self.entries.get(key)?.map(Entry)))
     }
 
-    pub(crate) fn row(&self, key: &[u8], entry: &Entry) -> io::Result<Row> {
-        let (Head { hash, len }, rest) = split_entry(entry.0.value());
+    /// Returns a row's value, which stays in its page unless it has parts.
+    pub(crate) fn value<'a>(&self, key: &[u8], entry: &'a Entry) -> io::Result<Cow<'a, [u8]>> {
+        let (Head { len, .. }, rest) = split_entry(entry.0.value());
+        if rest.len() == len {
+            return Ok(Cow::Borrowed(rest));
+        }
+
         let mut value = Vec::with_capacity(len);
         for index in 0..part_lengths(key, len).count() {
             let part = self.entry(&part_key(key, index))?;
@@ -577,11 +592,10 @@ impl Reader {
         }
 
         value.extend_from_slice(rest);
-        Ok(Row { value: value.into(), hash })
+        Ok(Cow::Owned(value))
     }
 
-    pub(crate) fn cursor(&self, (start, end): &Bounds) -> io::Result<Cursor> {
-        let bounds = (start.as_ref().map(Bytes::deref), end.as_ref().map(Bytes::deref));
+    pub(crate) fn cursor(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> io::Result<Cursor> {
         call(&self.file, || Ok(Cursor(self.entries.range::<&[u8]>(bounds)?)))
     }
 
@@ -589,10 +603,10 @@ impl Reader {
         &self,
         cursor: &mut Cursor,
         end: End,
-    ) -> io::Result<Option<(Bytes, Entry)>> {
+    ) -> io::Result<Option<(StoredKey, Entry)>> {
         call(&self.file, || {
             let next = end.next(&mut cursor.0).transpose()?;
-            Ok(next.map(|(key, entry)| (Bytes::copy_from_slice(key.value()), Entry(entry))))
+            Ok(next.map(|(key, entry)| (StoredKey(key), Entry(entry))))
         })
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A clone is cheap, and later changes do not affect it. Reads and images use such clones.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -22,6 +23,35 @@ pub(crate) struct State {
     pub(crate) layers: Vec<Arc<Layer>>,
 }
 
+/// Where a key's row is. Reading it from there saves a copy.
+pub(crate) enum Source<'a> {
+    Layer(&'a Row),
+    Database(&'a Reader, Entry),
+}
+
+impl Source<'_> {
+    pub(crate) fn head(&self) -> Head {
+        match self {
+            Self::Layer(row) => row.head(),
+            Self::Database(_, entry) => entry.head(),
+        }
+    }
+
+    pub(crate) fn value(&self, key: &[u8]) -> io::Result<Cow<'_, [u8]>> {
+        match self {
+            Self::Layer(row) => Ok(Cow::Borrowed(&row.value[..])),
+            Self::Database(reader, entry) => reader.value(key, entry),
+        }
+    }
+
+    pub(crate) fn row(&self, key: &[u8]) -> io::Result<Row> {
+        if let Self::Layer(row) = self {
+            return Ok(Row::clone(row));
+        }
+        Ok(Row { value: self.value(key)?.into_owned().into(), hash: self.head().hash })
+    }
+}
+
 impl State {
     /// Returns the state of the last commit.
     pub(crate) fn of(database: &Database) -> io::Result<Self> {
@@ -39,22 +69,22 @@ impl State {
         self.layers.iter().rev().find_map(|layer| layer.changes().get(key))
     }
 
-    pub(crate) fn head(&self, key: &[u8]) -> io::Result<Option<Head>> {
-        match (self.change(key), &self.reader) {
-            (Some(change), _) => Ok(change.as_ref().map(Row::head)),
-            (None, Some(reader)) => Ok(reader.entry(key)?.as_ref().map(Entry::head)),
+    pub(crate) fn find(&self, key: &[u8]) -> io::Result<Option<Source<'_>>> {
+        match (self.change(key), self.reader.as_deref()) {
+            (Some(change), _) => Ok(change.as_ref().map(Source::Layer)),
+            (None, Some(reader)) => {
+                Ok(reader.entry(key)?.map(|entry| Source::Database(reader, entry)))
+            }
             (None, None) => Ok(None),
         }
     }
 
+    pub(crate) fn head(&self, key: &[u8]) -> io::Result<Option<Head>> {
+        Ok(self.find(key)?.as_ref().map(Source::head))
+    }
+
     pub(crate) fn row(&self, key: &[u8]) -> io::Result<Option<Row>> {
-        match (self.change(key), &self.reader) {
-            (Some(change), _) => Ok(change.clone()),
-            (None, Some(reader)) => {
-                reader.entry(key)?.map(|entry| reader.row(key, &entry)).transpose()
-            }
-            (None, None) => Ok(None),
-        }
+        self.find(key)?.map(|source| source.row(key)).transpose()
     }
 
     pub(crate) fn weight(&self) -> usize {

@@ -181,7 +181,9 @@ impl Caller for Reader {
             return false;
         }
 
-        let steps = self.steps.fetch_add(1, Relaxed) + 1;
+        // A count that is lost, because a read shares its view among threads, only delays a turn.
+        let steps = self.steps.load(Relaxed) + 1;
+        self.steps.store(steps, Relaxed);
         if !steps.is_multiple_of(STEPS_PER_TURN) || self.slow_position.load(Relaxed) != position {
             return true;
         }

@@ -1,41 +1,68 @@
 //! [`Scan`]: merges a state's layers and its database, in the order of their keys.
 
 use core::cmp::Ordering;
-use core::ops::{Bound, Range, RangeBounds as _};
+use core::ops::{Bound, Range};
+use std::collections::btree_map;
 use std::io;
 
 use bytes::Bytes;
 
-use super::database::{Cursor, End, Entry, Reader};
+use super::database::{Cursor, End, Entry, StoredKey};
 use super::gaps::{STEPS_MIN, successor};
-use super::rows::{Bounds, Row};
-use super::state::State;
+use super::rows::{Bounds, Change, Row};
+use super::state::{Source, State};
 
 impl State {
-    pub(crate) fn scan(&self, bounds: Bounds) -> Scan<'_> {
-        Scan { state: self, bounds, stored: [None, None], leaves_gaps: true }
+    pub(crate) fn scan(&self, (start, end): Bounds) -> Scan<'_> {
+        let bounds = [start, end].map(|bound| bound.map(Vec::from));
+        Scan { state: self, bounds, sides: [None, None], leaves_gaps: true }
     }
 }
 
 /// The rows of a range, from either end.
 pub(crate) struct Scan<'a> {
     state: &'a State,
-    /// The keys that neither end has passed.
-    bounds: Bounds,
-    /// The database's rows from each [`End`], once that is used.
-    stored: [Option<Stored>; 2],
+    /// The keys that neither [`End`] has passed.
+    bounds: [Bound<Vec<u8>>; 2],
+    /// Absent until its [`End`] is used, and after that has jumped.
+    sides: [Option<Side<'a>>; 2],
     leaves_gaps: bool,
 }
 
-struct Stored {
-    cursor: Cursor,
-    next: Option<(Bytes, Entry)>,
+/// The position of one end in each layer and in the database. It may run past the other end.
+struct Side<'a> {
+    layers: Vec<Changes<'a>>,
+    /// `None` after the database's last row.
+    cursor: Option<Cursor>,
+    stored: Option<(StoredKey, Entry)>,
 }
 
-/// Where a key's row is.
-enum Source<'a> {
-    Layer(&'a Row),
-    Database(&'a Reader, Entry),
+/// A layer's changes from one end. A `Peekable` would make the lifetime of `Rows` invariant.
+struct Changes<'a> {
+    next: Option<(&'a Bytes, &'a Change)>,
+    rest: btree_map::Range<'a, Bytes, Change>,
+}
+
+/// A key, where the scan has found it.
+pub(crate) enum FoundKey<'a> {
+    Layer(&'a Bytes),
+    Database(StoredKey),
+}
+
+impl FoundKey<'_> {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Layer(key) => &key[..],
+            Self::Database(key) => key.bytes(),
+        }
+    }
+
+    pub(crate) fn to_shared(&self) -> Bytes {
+        match self {
+            Self::Layer(key) => Bytes::clone(key),
+            Self::Database(key) => Bytes::copy_from_slice(key.bytes()),
+        }
+    }
 }
 
 /// The newest content of a key.
@@ -43,6 +70,75 @@ enum Content<'a> {
     Row(Source<'a>),
     /// The layer at this position has removed it.
     Removed(usize),
+}
+
+/// Compares two keys in the order in which `end` meets them.
+fn order(end: End, a: &[u8], b: &[u8]) -> Ordering {
+    if end == End::Front { a.cmp(b) } else { b.cmp(a) }
+}
+
+impl<'a> Side<'a> {
+    /// Returns `None` if no key lies within the bounds.
+    fn new(state: &'a State, bounds: &[Bound<Vec<u8>>; 2], end: End) -> io::Result<Option<Self>> {
+        let [first, last] = bounds.each_ref().map(|bound| bound.as_ref().map(Vec::as_slice));
+        let bounds = (first, last);
+        let is_empty = match bounds {
+            (Bound::Included(first), Bound::Included(last)) => first > last,
+            (
+                Bound::Included(first) | Bound::Excluded(first),
+                Bound::Included(last) | Bound::Excluded(last),
+            ) => first >= last,
+            _ => false,
+        };
+        if is_empty {
+            return Ok(None);
+        }
+
+        let ranges = state.layers.iter().map(|layer| layer.changes().range::<[u8], _>(bounds));
+        let layers = ranges.map(|mut rest| Changes { next: end.next(&mut rest), rest }).collect();
+        let cursor = state.reader.as_ref().map(|reader| reader.cursor(bounds)).transpose()?;
+        Ok(Some(Self { layers, cursor, stored: None }))
+    }
+
+    /// Passes the outermost key that a layer or the database has, and returns its newest content.
+    fn next(
+        &mut self,
+        state: &'a State,
+        end: End,
+    ) -> io::Result<Option<(FoundKey<'a>, Content<'a>)>> {
+        let newest_first = self.layers.iter().enumerate().rev();
+        let changed = newest_first
+            .filter_map(|(at, changes)| changes.next.map(|(key, change)| (key, change, at)))
+            .min_by(|a, b| order(end, a.0, b.0));
+
+        if let (Some(reader), Some(cursor)) = (state.reader.as_deref(), &mut self.cursor) {
+            let stored = match self.stored.take() {
+                None => reader.advance(cursor, end)?,
+                stored => stored,
+            };
+            if let Some((key, entry)) = stored {
+                match changed.map_or(Ordering::Less, |(other, ..)| order(end, key.bytes(), other)) {
+                    Ordering::Less => {
+                        let content = Content::Row(Source::Database(reader, entry));
+                        return Ok(Some((FoundKey::Database(key), content)));
+                    }
+                    Ordering::Equal => {}
+                    Ordering::Greater => self.stored = Some((key, entry)),
+                }
+            } else {
+                self.cursor = None;
+            }
+        }
+
+        let Some((key, change, at)) = changed else { return Ok(None) };
+        for Changes { next, rest } in &mut self.layers[..=at] {
+            if next.is_some_and(|(other, _)| other == key) {
+                *next = end.next(rest);
+            }
+        }
+        let row = change.as_ref().map(Source::Layer);
+        Ok(Some((FoundKey::Layer(key), row.map_or(Content::Removed(at), Content::Row))))
+    }
 }
 
 /// Successive keys without a row, as one layer and what it covers have them.
@@ -61,56 +157,47 @@ impl<'a> Scan<'a> {
 
     pub(crate) fn next(&mut self, end: End) -> io::Result<Option<(Bytes, Row)>> {
         let Some((key, source)) = self.advance(end)? else { return Ok(None) };
-        let row = match source {
-            Source::Layer(row) => row.clone(),
-            Source::Database(reader, entry) => reader.row(&key, &entry)?,
-        };
-        Ok(Some((key, row)))
+        Ok(Some((key.to_shared(), source.row(key.bytes())?)))
     }
 
     /// Like [`Scan::next`], without reading the value.
     pub(crate) fn next_key(&mut self, end: End) -> io::Result<Option<Bytes>> {
-        Ok(self.advance(end)?.map(|(key, _)| key))
+        Ok(self.advance(end)?.map(|(key, _)| key.to_shared()))
     }
 
     /// Leaves out the keys from one end through `key`.
-    pub(crate) fn skip_through(&mut self, end: End, key: Bytes) {
-        let (bound, inward) = match end {
-            End::Front => (&mut self.bounds.0, Ordering::Greater),
-            End::Back => (&mut self.bounds.1, Ordering::Less),
-        };
-        if !matches!(bound, Bound::Included(old) | Bound::Excluded(old) if Bytes::cmp(old, &key) == inward)
+    pub(crate) fn skip_through(&mut self, end: End, key: &[u8]) {
+        if !matches!(&self.bounds[end as usize], Bound::Included(old) | Bound::Excluded(old) if order(end, old, key).is_gt())
         {
-            *bound = Bound::Excluded(key);
-            self.stored = [None, None];
+            self.pass(end, key);
+            self.sides[end as usize] = None;
         }
     }
 
-    fn advance(&mut self, end: End) -> io::Result<Option<(Bytes, Source<'a>)>> {
+    /// Like [`Scan::next`], without copying the key or the value.
+    pub(crate) fn advance(&mut self, end: End) -> io::Result<Option<(FoundKey<'a>, Source<'a>)>> {
         // One for each layer, once a removed key is found.
         let mut runs = Vec::new();
-        let mut found = None;
-        while found.is_none() && !self.is_empty() {
-            let Some((key, content)) = self.next_change(end)? else { break };
-            *self.bound(end) = Bound::Excluded(key.clone());
-
-            match content {
-                Content::Row(source) => found = Some((key, source)),
-                Content::Removed(layer) => {
-                    let (keys, layer) = self.skip_gap(end, key, layer);
+        let found = loop {
+            match self.next_change(end)? {
+                None => break None,
+                Some((key, Content::Row(source))) => break Some((key, source)),
+                Some((key, Content::Removed(layer))) => {
+                    let (keys, layer) = self.skip_gap(end, key.to_shared(), layer);
                     self.extend_runs(&mut runs, &keys, layer);
                 }
             }
-        }
+        };
 
         self.end_runs(&mut runs);
         Ok(found)
     }
 
-    fn bound(&mut self, end: End) -> &mut Bound<Bytes> {
-        match end {
-            End::Front => &mut self.bounds.0,
-            End::Back => &mut self.bounds.1,
+    /// Moves the bound of `end` past a key.
+    fn pass(&mut self, end: End, key: &[u8]) {
+        match &mut self.bounds[end as usize] {
+            Bound::Excluded(passed) => key.clone_into(passed),
+            bound @ (Bound::Included(_) | Bound::Unbounded) => *bound = Bound::Excluded(key.to_vec()),
         }
     }
 
@@ -141,14 +228,14 @@ impl<'a> Scan<'a> {
             return (passed, layer);
         }
 
-        self.stored[end as usize] = None;
+        self.sides[end as usize] = None;
         match end {
             End::Front => {
-                self.bounds.0 = Bound::Included(rest.end.clone());
+                self.bounds[0] = Bound::Included(rest.end.to_vec());
                 passed.end = rest.end;
             }
             End::Back => {
-                self.bounds.1 = Bound::Excluded(rest.start.clone());
+                self.bounds[1] = Bound::Excluded(rest.start.to_vec());
                 passed.start = rest.start;
             }
         }
@@ -186,54 +273,25 @@ impl<'a> Scan<'a> {
         }
     }
 
-    fn is_empty(&self) -> bool {
-        match &self.bounds {
-            (Bound::Included(start), Bound::Included(end)) => start > end,
-            (
-                Bound::Included(start) | Bound::Excluded(start),
-                Bound::Included(end) | Bound::Excluded(end),
-            ) => start >= end,
-            _ => false,
+    /// Like [`Side::next`], among the keys that the other end has not passed.
+    fn next_change(&mut self, end: End) -> io::Result<Option<(FoundKey<'a>, Content<'a>)>> {
+        let side = &mut self.sides[end as usize];
+        if side.is_none() {
+            *side = Side::new(self.state, &self.bounds, end)?;
         }
-    }
+        let Some(side) = side else { return Ok(None) };
+        let Some((key, content)) = side.next(self.state, end)? else { return Ok(None) };
 
-    /// Returns the outermost key that a layer or the database has, with its newest content.
-    fn next_change(&mut self, end: End) -> io::Result<Option<(Bytes, Content<'a>)>> {
-        let order = |a: &Bytes, b: &Bytes| if end == End::Front { a.cmp(b) } else { b.cmp(a) };
-        let bounds = (self.bounds.0.as_ref(), self.bounds.1.as_ref());
-        let layers = self.state.layers.iter().enumerate().rev();
-        let changed = layers
-            .filter_map(|(at, layer)| {
-                let (key, change) = end.next(layer.changes().range::<Bytes, _>(bounds))?;
-                Some((key, (at, change)))
-            })
-            .min_by(|a, b| order(a.0, b.0));
-
-        if let Some(reader) = &self.state.reader {
-            let stored = match &mut self.stored[end as usize] {
-                Some(stored) => stored,
-                unused => {
-                    unused.insert(Stored { cursor: reader.cursor(&self.bounds)?, next: None })
-                }
-            };
-            if stored.next.is_none() {
-                stored.next = reader.advance(&mut stored.cursor, end)?;
-            }
-
-            let is_due = |key: &Bytes| {
-                self.bounds.contains(key)
-                    && changed.is_none_or(|(other, _)| order(key, other).is_le())
-            };
-            if let Some((key, entry)) = stored.next.take_if(|(key, _)| is_due(key))
-                && changed.is_none_or(|(other, _)| *other != key)
-            {
-                return Ok(Some((key, Content::Row(Source::Database(reader, entry)))));
-            }
+        let is_within = match &self.bounds[1 - end as usize] {
+            Bound::Included(last) => order(end, key.bytes(), last).is_le(),
+            Bound::Excluded(last) => order(end, key.bytes(), last).is_lt(),
+            Bound::Unbounded => true,
+        };
+        if !is_within {
+            return Ok(None);
         }
-        Ok(changed.map(|(key, (at, change))| {
-            let row = change.as_ref().map(Source::Layer);
-            (key.clone(), row.map_or(Content::Removed(at), Content::Row))
-        }))
+        self.pass(end, key.bytes());
+        Ok(Some((key, content)))
     }
 }
 

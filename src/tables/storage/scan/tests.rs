@@ -110,13 +110,20 @@ fn first_row_costs_the_same_however_many_were_removed_before_it() {
 fn check_scan(state: &State, model: &Model, rng: &mut Rng, keys: u64) {
     let start = if rng.permille(500) { 0 } else { rng.below(keys) };
     let end = if rng.permille(500) { keys } else { start + rng.below(keys) };
-    let mut expected = model.range(key(start)..=key(end));
+    let mut expected: VecDeque<_> = model.range(key(start)..=key(end)).cloned().collect();
     let mut scan = state.scan((Bound::Included(key(start)), Bound::Included(key(end))));
 
     let from_front = rng.pick(&[0, 500, 1000]);
     for _ in 0..rng.pick(&[1, 3, keys + 1]) {
         let end = if rng.permille(from_front) { End::Front } else { End::Back };
-        assert_eq!(scan.next_key(end).unwrap().as_ref(), end.next(&mut expected));
+        if rng.permille(10) {
+            let skipped = key(rng.below(keys));
+            scan.skip_through(end, &skipped);
+            expected.retain(|key| order(end, key, &skipped).is_gt());
+        }
+
+        let next = if end == End::Front { expected.pop_front() } else { expected.pop_back() };
+        assert_eq!(scan.next_key(end).unwrap(), next);
     }
 }
 

@@ -35,8 +35,9 @@ const LATE: &str = "timer_late";
 const LATE_REPORTED: Duration = Duration::from_secs(10);
 /// Longer than a member may take to approve a command.
 const HOLD_TIMEOUTS: u32 = 4;
-/// The least time between two commands of timers.
-const INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// The least time between two commands of timers, so that one that is always due cannot make the node
+/// spin. It is shorter than a durable round trip, and so does not delay a backlog.
+const INTERVAL_MIN: Duration = Duration::from_micros(100);
 /// The pauses before a command that was rejected or has not cleared its timer is tried again.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

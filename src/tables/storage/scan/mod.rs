@@ -197,7 +197,9 @@ impl<'a> Scan<'a> {
     fn pass(&mut self, end: End, key: &[u8]) {
         match &mut self.bounds[end as usize] {
             Bound::Excluded(passed) => key.clone_into(passed),
-            bound @ (Bound::Included(_) | Bound::Unbounded) => *bound = Bound::Excluded(key.to_vec()),
+            bound @ (Bound::Included(_) | Bound::Unbounded) => {
+                *bound = Bound::Excluded(key.to_vec())
+            }
         }
     }
 

@@ -9,6 +9,7 @@ mod probes;
 pub(crate) mod tls;
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ use tonic::body::Body;
 
 use crate::member::Member;
 use crate::server::authority::AnyAuthority;
-use crate::server::coalesce::coalesced;
+use crate::server::coalesce::{Calls, coalesced};
 use crate::{api, gateway};
 
 /// Maximum number of clients per member, if the open-file limit allows.
@@ -86,9 +87,27 @@ pub(crate) async fn connection(
     scope: Scope,
     security: Security,
 ) {
-    let mut server = auto::Builder::new(TokioExecutor::new());
+    let ended =
+        coalesced(stream, |stream, calls| serve(stream, calls, member, scope, security)).await;
+
+    // Connection errors are routine, and the client sees the ones that matter.
+    if let Err(error) = ended.unwrap_or_else(|error| Err(error.into())) {
+        tracing::debug!(%error, "a connection ended");
+    }
+}
+
+async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    calls: Calls,
+    member: Member,
+    scope: Scope,
+    security: Security,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut server = auto::Builder::new(calls);
     server.http1().timer(TokioTimer::new());
     server.http2().timer(TokioTimer::new()).max_concurrent_streams(member.options.http.calls_max());
+    // gRPC has no use for a date, and both sides would handle it in every reply.
+    server.http2().auto_date_header(false);
     if let Some([interval, timeout]) = member.options.http.pings() {
         server.http2().keep_alive_interval(interval).keep_alive_timeout(timeout);
     }
@@ -100,17 +119,12 @@ pub(crate) async fn connection(
     });
     let mut serving =
         pin!(server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), answer));
-    let ended = tokio::select! {
-        ended = coalesced(serving.as_mut()) => ended,
+    tokio::select! {
+        ended = serving.as_mut() => ended,
         () = stopping.begun() => {
             serving.as_mut().graceful_shutdown();
             serving.await
         }
-    };
-
-    // Connection errors are routine, and the client sees the ones that matter.
-    if let Err(error) = ended {
-        tracing::debug!(%error, "a connection ended");
     }
 }
 

@@ -108,7 +108,20 @@ impl Views {
 }
 
 /// A handle to the local member. Clones belong to the same client connection.
-pub(crate) struct Member {
+#[derive(Clone)]
+pub(crate) struct Member(Arc<Parts>);
+
+impl Deref for Member {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.0
+    }
+}
+
+/// What a [`Member`] refers to. Each call clones the handle, so these share one reference count.
+#[derive(Clone)]
+pub(crate) struct Parts {
     pub(crate) node: NodeHandle,
     client: Client<Machine>,
     pub(crate) clocks: Arc<Clocks>,
@@ -123,26 +136,6 @@ pub(crate) struct Member {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) stopping: Stopping,
-}
-
-// A derive would require the state machine to be `Clone`.
-impl Clone for Member {
-    fn clone(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            client: self.client.clone(),
-            clocks: Arc::clone(&self.clocks),
-            summary: self.summary.clone(),
-            roster: Arc::clone(&self.roster),
-            options: Arc::clone(&self.options),
-            hub: Arc::clone(&self.hub),
-            watches: Arc::clone(&self.watches),
-            snapshots: Arc::clone(&self.snapshots),
-            metrics: Arc::clone(&self.metrics),
-            budget: Arc::clone(&self.budget),
-            stopping: self.stopping.clone(),
-        }
-    }
 }
 
 impl Member {
@@ -161,7 +154,7 @@ impl Member {
         let metrics = Metrics::start(node.leadership());
         let snapshots = Arc::new(Semaphore::new(snapshot::CALLS_MAX));
         let budget = Budget::new(&options);
-        Self {
+        Self(Arc::new(Parts {
             node,
             client,
             clocks,
@@ -174,14 +167,12 @@ impl Member {
             metrics,
             budget,
             stopping,
-        }
+        }))
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.
     pub(crate) fn connect(&self) -> Self {
-        let mut other = self.clone();
-        other.client = self.node.client();
-        other
+        Self(Arc::new(Parts { client: self.node.client(), ..Parts::clone(self) }))
     }
 
     /// Replicates a command if it fits in the quota. A refusal becomes etcd's error for it.

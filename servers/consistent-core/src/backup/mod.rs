@@ -38,8 +38,7 @@ pub(crate) fn write(
     mut emit: impl FnMut(Bytes, u64) -> io::Result<()>,
 ) -> io::Result<()> {
     // Clients read until nothing remains, so the length must be known from the first piece on.
-    let lengths = Writer::new(store).map(|piece| piece.map(|piece| piece.len() as u64));
-    let image_len = lengths.sum::<io::Result<u64>>()?;
+    let image_len = Writer::image_len(store)?;
     let mut head = MAGIC.to_vec();
     head.put_u64_le(VERSION);
     head.put_u64_le(image_len);

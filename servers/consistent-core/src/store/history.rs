@@ -283,9 +283,9 @@ impl History {
         self.keys.get(key)?.change_at(before)
     }
 
-    /// Returns the first entry after `key` in the state at the oldest readable revision.
-    pub(crate) fn base_after(&self, key: &[u8]) -> Option<&KeyValue> {
-        self.keys.entries((Bound::Excluded(key), Bound::Unbounded), self.trimmed).next()
+    /// Returns the entries after `key` in the state at the oldest readable revision.
+    pub(crate) fn base_after(&self, key: &[u8]) -> impl Iterator<Item = &KeyValue> {
+        self.keys.entries((Bound::Excluded(key), Bound::Unbounded), self.trimmed)
     }
 
     /// Restores one entry of the state at the oldest readable revision.

@@ -16,6 +16,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 
 use crate::store::Store;
@@ -30,12 +31,13 @@ const PIECE_BYTES: usize = 128 << 10;
 /// Maximum record size. It exceeds any key and value that the log accepts.
 const RECORD_BYTES_MAX: usize = 16 << 20;
 
+/// The writer uses references for `E` and `C`, which are encoded alike.
 #[derive(Debug, Deserialize, Serialize)]
-enum Record {
+enum Record<E = KeyValue, C = Change> {
     Head { trimmed: Revision, newest: Generation },
     Lease { id: LeaseId, ttl: i64, generation: Generation },
-    Entry(KeyValue),
-    Change(Change),
+    Entry(E),
+    Change(C),
     End { revision: Revision },
     Attribute { name: String, value: Bytes },
 }
@@ -68,56 +70,63 @@ impl Writer {
         Self { store: store.clone(), place: Position::Head }
     }
 
-    fn record(&mut self) -> Option<Record> {
+    /// Returns the length of the whole image, without copying any value.
+    pub(crate) fn image_len(store: &Store) -> io::Result<u64> {
+        let mut len = Ok(MAGIC.len());
+        Self::new(store).visit(|record| {
+            let size = postcard::serialize_with_flavor(&record, Size::default());
+            len = size.and_then(|size| Ok(len.clone()? + LENGTH_LEN + size));
+            len.is_err()
+        });
+        len.map(|len| len as u64).map_err(io::Error::other)
+    }
+
+    /// Passes the next records to `take`, until it returns true or the image ends.
+    fn visit(&mut self, mut take: impl FnMut(Record<&KeyValue, &Change>) -> bool) {
         let history = &self.store.history;
-        loop {
-            let (record, next) = match &self.place {
+        let mut is_done = false;
+        while !is_done {
+            (is_done, self.place) = match &self.place {
                 Position::Head => {
                     let trimmed = history.trimmed();
                     let newest = self.store.leases.newest();
-                    (Some(Record::Head { trimmed, newest }), Position::Lease(None))
+                    (take(Record::Head { trimmed, newest }), Position::Lease(None))
                 }
                 Position::Lease(after) => match self.store.leases.after(*after) {
                     Some((id, lease)) => {
                         let ttl = lease.ttl;
                         let generation = lease.generation;
-                        (Some(Record::Lease { id, ttl, generation }), Position::Lease(Some(id)))
+                        (take(Record::Lease { id, ttl, generation }), Position::Lease(Some(id)))
                     }
-                    None => (None, Position::Entry(Bytes::new())),
+                    None => (false, Position::Entry(Bytes::new())),
                 },
-                Position::Entry(after) => match history.base_after(after) {
-                    Some(entry) => {
-                        let key = entry.key.clone();
-                        (Some(Record::Entry(entry.clone())), Position::Entry(key))
+                Position::Entry(after) => {
+                    match history.base_after(after).find(|entry| take(Record::Entry(entry))) {
+                        Some(entry) => (true, Position::Entry(entry.key.clone())),
+                        None => (false, Position::Change(history.trimmed(), 0)),
                     }
-                    None => (None, Position::Change(history.trimmed(), 0)),
-                },
-                Position::Change(revision, at) => match history.changes_at(*revision).get(*at) {
-                    Some(change) => {
-                        let record = Record::Change(Change::clone(change));
-                        (Some(record), Position::Change(*revision, at + 1))
+                }
+                Position::Change(revision, at) => {
+                    let revisions = history.changes(*revision);
+                    let mut rest = revisions.flat_map(|one| one.iter().enumerate()).skip(*at);
+                    match rest.find(|(_, change)| take(Record::Change(change.as_ref()))) {
+                        Some((at, change)) => (true, Position::Change(change.revision(), at + 1)),
+                        None => (false, Position::Attribute(0)),
                     }
-                    None if *revision >= history.revision() => (None, Position::Attribute(0)),
-                    None => (None, Position::Change(revision.next(), 0)),
-                },
+                }
                 Position::Attribute(at) => match self.store.attributes.under("").nth(*at) {
                     Some((name, value)) => {
                         let name = name.to_owned();
                         let value = value.clone();
-                        (Some(Record::Attribute { name, value }), Position::Attribute(at + 1))
+                        (take(Record::Attribute { name, value }), Position::Attribute(at + 1))
                     }
-                    None => (None, Position::End),
+                    None => (false, Position::End),
                 },
                 Position::End => {
-                    (Some(Record::End { revision: history.revision() }), Position::Over)
+                    (take(Record::End { revision: history.revision() }), Position::Over)
                 }
-                Position::Over => return None,
+                Position::Over => return,
             };
-            self.place = next;
-
-            if record.is_some() {
-                return record;
-            }
         }
     }
 }
@@ -126,23 +135,27 @@ impl Iterator for Writer {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
-        let mut piece = BytesMut::new();
+        // The last record of a piece crosses the target size.
+        let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
         if matches!(self.place, Position::Head) {
             piece.put_slice(&MAGIC);
         }
 
-        while piece.len() < PIECE_BYTES
-            && let Some(record) = self.record()
-        {
-            match postcard::to_allocvec(&record) {
-                Ok(bytes) => {
-                    piece.put_u32_le(bytes.len() as u32);
-                    piece.put_slice(&bytes);
-                }
-                Err(error) => return Some(Err(io::Error::other(error))),
-            }
+        let mut outcome = Ok(());
+        self.visit(|record| {
+            let start = piece.len() + LENGTH_LEN;
+            piece.put_u32_le(0);
+            outcome = postcard::to_extend(&record, std::mem::take(&mut piece)).map(|longer| {
+                piece = longer;
+                let length = (piece.len() - start) as u32;
+                piece[start - LENGTH_LEN..start].copy_from_slice(&length.to_le_bytes());
+            });
+            outcome.is_err() || piece.len() >= PIECE_BYTES
+        });
+        match outcome {
+            Ok(()) => (!piece.is_empty()).then(|| Ok(piece.into())),
+            Err(error) => Some(Err(io::Error::other(error))),
         }
-        (!piece.is_empty()).then(|| Ok(piece.freeze()))
     }
 }
 

@@ -555,3 +555,26 @@ fn invalid_store_image_is_rejected() {
     long[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     assert!(Reader::default().take(&long).is_err());
 }
+
+#[test]
+fn image_is_whole_wherever_its_pieces_end() {
+    for value_len in [20_000, 50_000, 70_000, 200_000] {
+        let value = Some(Bytes::from(vec![7; value_len]));
+        let put = |key: &'static str| {
+            let lease = Some(LeaseId::NONE);
+            let previous = Previous::Unwanted;
+            Op::Put(Put { key: key.into(), value: value.clone(), lease, previous })
+        };
+        let mut store = Store::default();
+        for _ in 0..4 {
+            store.execute(&Command::Txn(all(["a", "b", "c", "d", "e"].map(put).into())));
+        }
+        store.execute(&Command::Trim(Revision(3)));
+
+        let image = bytes_of(&store);
+        assert_eq!(Writer::image_len(&store).unwrap(), image.len() as u64);
+        let copy = restored(&image, 4096);
+        assert_eq!(copy.digest(), store.digest());
+        assert!(copy.changes(Revision::FIRST).eq(store.changes(Revision::FIRST)));
+    }
+}

@@ -28,16 +28,20 @@ type Group<V> = [Arc<Table<V>>; TABLES];
 
 #[derive(Clone, Debug)]
 pub struct Map<V = Bytes> {
-    root: Arc<Vec<Arc<Group<V>>>>,
+    /// A group is created by its first write, because each script and transaction gets a new map.
+    root: Arc<Vec<Option<Arc<Group<V>>>>>,
     len: usize,
 }
 
 impl<V> Default for Map<V> {
     fn default() -> Self {
-        let empty: Arc<Table<V>> = Arc::default();
-        let group = Arc::new(std::array::from_fn(|_| Arc::clone(&empty)));
-        Self { root: Arc::new(vec![group; GROUPS]), len: 0 }
+        Self { root: Arc::new((0..GROUPS).map(|_| None).collect()), len: 0 }
     }
+}
+
+fn empty_group<V>() -> Arc<Group<V>> {
+    let empty: Arc<Table<V>> = Arc::default();
+    Arc::new(std::array::from_fn(|_| Arc::clone(&empty)))
 }
 
 pub(crate) fn hash(key: &[u8]) -> u64 {
@@ -49,7 +53,7 @@ fn place(key: &[u8]) -> (usize, usize) {
     (hash as usize % GROUPS, (hash >> 32) as usize % TABLES)
 }
 
-fn find<V>(table: &Table<V>, key: &[u8]) -> Result<usize, usize> {
+fn find<V>(table: &[Arc<(Bytes, V)>], key: &[u8]) -> Result<usize, usize> {
     table.binary_search_by(|entry| entry.0.as_ref().cmp(key))
 }
 
@@ -62,7 +66,7 @@ impl<V: Clone + Send + Sync> Map<V> {
 
     pub fn get(&self, key: &[u8]) -> Option<&V> {
         let (group, table) = place(key);
-        let table = &self.root[group][table];
+        let table = self.table_at(group, table);
         find(table, key).ok().map(|at| &table[at].1)
     }
 
@@ -71,14 +75,18 @@ impl<V: Clone + Send + Sync> Map<V> {
     }
 
     /// Iterates over the tables, from the one with this number. A key never changes its table.
-    pub(crate) fn tables_from(&self, first: usize) -> impl Iterator<Item = &Table<V>> {
-        (first..GROUPS * TABLES).map(|number| &*self.root[number / TABLES][number % TABLES])
+    pub(crate) fn tables_from(&self, first: usize) -> impl Iterator<Item = &[Arc<(Bytes, V)>]> {
+        (first..GROUPS * TABLES).map(|number| self.table_at(number / TABLES, number % TABLES))
+    }
+
+    fn table_at(&self, group: usize, table: usize) -> &[Arc<(Bytes, V)>] {
+        self.root[group].as_ref().map_or(&[], |group| group[table].as_slice())
     }
 
     fn table(&mut self, key: &[u8]) -> &mut Table<V> {
         let (group, table) = place(key);
-        let group = Arc::make_mut(&mut Arc::make_mut(&mut self.root)[group]);
-        Arc::make_mut(&mut group[table])
+        let group = Arc::make_mut(&mut self.root)[group].get_or_insert_with(empty_group);
+        Arc::make_mut(&mut Arc::make_mut(group)[table])
     }
 
     /// Sets a key and returns its previous value. An existing entry keeps its key allocation.
@@ -127,7 +135,7 @@ impl<V: Clone + Send + Sync> Map<V> {
     /// they are visited, so that their memory is not freed in one burst that competes with the
     /// writer.
     pub fn into_entries(self) -> impl Iterator<Item = (Bytes, V)> + Send {
-        let groups = std::iter::once(self.root).flat_map(Arc::unwrap_or_clone);
+        let groups = std::iter::once(self.root).flat_map(Arc::unwrap_or_clone).flatten();
         groups.flat_map(Arc::unwrap_or_clone).flat_map(|table: Arc<Table<V>>| {
             let entries = 0..table.len();
             entries.map(move |at| (*table[at]).clone())

@@ -47,6 +47,7 @@ mod resp3;
 mod rollback;
 mod run;
 mod scheduled_backups;
+mod scripts;
 mod snapshots;
 mod stalled_output;
 mod support;

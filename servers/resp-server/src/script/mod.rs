@@ -157,7 +157,9 @@ impl Cache {
         let unknown = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into());
         let text = Bytes::copy_from_slice(text.ok_or_else(unknown)?);
         let _permit = sandbox::INTERPRETERS.acquire().await;
-        let checked = spawn_blocking(move || sandbox::check_syntax(&text).map(|()| text)).await;
+        let name = sha.to_owned();
+        let checked =
+            spawn_blocking(move || sandbox::check_syntax(&name, &text).map(|()| text)).await;
         let text =
             checked.unwrap_or_else(|error| Err(format!("ERR {error}"))).map_err(Reply::Error)?;
 

@@ -1,17 +1,17 @@
--- Prepares the globals of a script and runs it. Returns whether it succeeded, its result or error,
--- and the line of the error.
+-- Prepares the globals of an interpreter, and returns the function that runs a script.
 --
 -- The time limit cannot interrupt a C function, so those that could run for long are replaced.
 
-local host, script = ...
+local host = ...
 local error, select, tonumber, type = error, select, tonumber, type
+local loadstring, setfenv, setmetatable = loadstring, setfenv, setmetatable
 local raw_pcall, raw_xpcall, raw_unpack = pcall, xpcall, unpack
 local concat, insert, sort = table.concat, table.insert, table.sort
 local rep, sub, search = string.rep, string.sub, host.search
 
 for _, name in ipairs {
-  "chunk_name", "coroutine", "dofile", "getfenv", "load", "loadfile", "loadstring", "newproxy",
-  "print", "setfenv",
+  "coroutine", "dofile", "getfenv", "load", "loadfile", "loadstring", "newproxy", "print",
+  "setfenv",
 } do
   _G[name] = nil
 end
@@ -121,11 +121,16 @@ function string.gsub(text, pattern, rule, limit)
   return concat(parts) .. sub(text, copied + 1), count
 end
 
+-- A script that tunes the collector must be its interpreter's last.
+local raw_collectgarbage, is_reusable = collectgarbage, true
+function collectgarbage(...)
+  is_reusable = false
+  return raw_collectgarbage(...)
+end
+
 cjson = { encode = host.encode, decode = host.decode, null = host.null }
 
 redis = {
-  call = host.call,
-  pcall = host.pcall,
   sha1hex = host.sha1hex,
   status_reply = function(text) return { ok = text } end,
   error_reply = function(text)
@@ -137,17 +142,46 @@ redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
 }
 
-setmetatable(_G, {
+local guard = {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
   end,
   __newindex = function() error("Attempt to modify a readonly table", 2) end,
   __metatable = false,
-})
+}
 
-local line
-local ok, result = raw_xpcall(script, function(failure)
-  line = host.line()
-  return failure
-end)
-return ok, result, line or 1
+-- Returns a function that copies a table and the tables in it. A constructor allocates a table
+-- once, whereas a loop would grow it step by step.
+local function copier(original)
+  local function constructor(source, path)
+    local fields = {}
+    for name, value in pairs(source) do
+      local field = path .. "." .. name
+      if type(value) == "table" and value ~= original then field = constructor(value, field) end
+      fields[#fields + 1] = name .. "=" .. field
+    end
+    return "{" .. concat(fields, ",") .. "}"
+  end
+  local text = "local t = ... return function() return " .. constructor(original, "t") .. " end"
+  return loadstring(text)(original)
+end
+
+local new_globals, no_globals = copier(_G), {}
+
+-- Runs a script on its own copy of the globals. `methods` is the new metatable of strings. Returns
+-- whether it succeeded, its result or error, the line of the error, and whether another may follow.
+return function(script, keys, arguments, methods, call, protected_call)
+  local globals = new_globals()
+  globals._G, globals.KEYS, globals.ARGV = globals, keys, arguments
+  globals.redis.call, globals.redis.pcall = call, protected_call
+  methods.__index = globals.string
+  setfenv(script, setmetatable(globals, guard))
+
+  local line
+  local ok, result = raw_xpcall(script, function(failure)
+    line = host.line()
+    return failure
+  end)
+  setfenv(script, no_globals)
+  return ok, result, line or 1, is_reusable
+end

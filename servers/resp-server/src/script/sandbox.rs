@@ -1,11 +1,13 @@
-//! Runs one script in a new Lua 5.1 interpreter. `prelude.lua` prepares its globals.
+//! Runs scripts in Lua 5.1. Each thread keeps an interpreter and the scripts that it has compiled,
+//! because creating one takes longer than most scripts. `prelude.lua` prepares the globals.
 //!
 //! # Invariants
 //!
 //! - A script reaches nothing but its arguments and `redis.call`, and cannot load other code.
+//! - Every table that it can reach is new, so it leaves nothing behind for the next script.
 //! - Once it has exceeded a limit or its store has failed, it ends, whatever errors it catches.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -28,6 +30,8 @@ const CHUNK_NAME: &str = "@user_script";
 const HOOK_INSTRUCTIONS: u32 = 200;
 /// The most stack frames that are searched for the line of an error.
 const FRAMES_MAX: usize = 16;
+/// An interpreter that has more memory after a script is not kept.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Limits the interpreters of the process.
 pub(crate) static INTERPRETERS: Semaphore = Semaphore::const_new(INTERPRETERS_MAX);
@@ -38,20 +42,24 @@ static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     prelude.expect("the prelude is valid Lua").dump(true)
 });
 
+thread_local! {
+    static KEPT: Cell<Option<Interpreter>> = const { Cell::new(None) };
+}
+
 /// Runs a command for a script.
 pub(crate) type Call<'a> = dyn FnMut(Vec<Bytes>) -> Result<Reply, Failure> + 'a;
 
-/// The limits of one run, and the failure that has ended it.
+/// The limits of the current run, and the failure that has ended it.
 #[derive(Debug)]
 pub(super) struct Limits {
-    deadline: Instant,
+    deadline: Cell<Instant>,
     failure: RefCell<Option<Failure>>,
 }
 
 impl Limits {
     /// Fails if the script must end.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        if self.failure.borrow().is_some() || Instant::now() > self.deadline {
+        if self.failure.borrow().is_some() || Instant::now() > self.deadline.get() {
             let why = format!("the script exceeded its time limit of {SCRIPT_TIMEOUT:?}");
             return Err(self.fail(Failure::Fault(why)));
         }
@@ -91,20 +99,14 @@ fn message(error: &Error) -> String {
     }
 }
 
-fn compile(text: &[u8]) -> mlua::Result<(Lua, Function)> {
-    let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::default())?;
-    lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
-
-    // Lua 5.1's parser does not protect the chunk's name from the collector.
-    lua.globals().raw_set("chunk_name", CHUNK_NAME)?;
-    let script = lua.load(text).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function()?;
-    Ok((lua, script))
-}
-
 /// Compiles a script. The error is the reply.
-pub(super) fn check_syntax(text: &[u8]) -> Result<(), String> {
-    compile(text)
-        .map(drop)
+pub(super) fn check_syntax(sha: &str, text: &[u8]) -> Result<(), String> {
+    let compiled = Interpreter::take().and_then(|interpreter| {
+        interpreter.compile(sha, text)?;
+        interpreter.keep();
+        Ok(())
+    });
+    compiled
         .map_err(|error| format!("ERR Error compiling script (new function): {}", message(&error)))
 }
 
@@ -115,70 +117,131 @@ pub(crate) fn run(
     deadline: Instant,
     call: &mut Call<'_>,
 ) -> Result<Reply, Failure> {
-    let limits = Rc::new(Limits { deadline, failure: RefCell::default() });
-    let result = interpret(eval, text, &limits, call);
-
-    match limits.failure.take() {
-        Some(failure) => Err(failure),
-        None => result.map_err(|error| Failure::Fault(message(&error))),
+    let fault = |error: Error| Failure::Fault(message(&error));
+    let interpreter = Interpreter::take().map_err(fault)?;
+    interpreter.limits.deadline.set(deadline);
+    let result = interpreter.interpret(eval, text, call);
+    if let Some(failure) = interpreter.limits.failure.take() {
+        return Err(failure);
     }
+
+    let (reply, is_reusable) = result.map_err(fault)?;
+    if is_reusable {
+        interpreter.keep();
+    }
+    Ok(reply)
 }
 
-fn interpret(
-    eval: &Eval,
-    text: &[u8],
-    limits: &Rc<Limits>,
-    call: &mut Call<'_>,
-) -> mlua::Result<Reply> {
-    let (lua, script) = compile(text)?;
-    lua.globals().raw_set("KEYS", convert::strings(&lua, &eval.keys)?)?;
-    lua.globals().raw_set("ARGV", convert::strings(&lua, &eval.arguments)?)?;
-    lua.set_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), {
-        let limits = Rc::clone(limits);
-        move |_, _| limits.check().map(|()| VmState::Continue)
-    })?;
+struct Interpreter {
+    /// The function that `prelude.lua` returns.
+    run: Function,
+    /// `string.format`.
+    format: Function,
+    /// The compiled scripts, by their hashes.
+    scripts: Table,
+    limits: Rc<Limits>,
+    lua: Lua,
+}
 
-    let format: Function = lua.globals().raw_get::<Table>("string")?.raw_get("format")?;
-    let call = RefCell::new(call);
-    let command = |lua: &Lua, arguments: MultiValue, raises: bool| {
-        limits.check()?;
-        let reply = match convert::request(arguments, &format) {
-            Ok(request) => call.borrow_mut()(request).map_err(|failure| limits.fail(failure))?,
-            Err(error) => Reply::Error(error),
-        };
-        if raises && let Reply::Error(error) = reply {
-            return Err(Error::RuntimeError(error));
+impl Interpreter {
+    /// Takes this thread's interpreter, or creates one.
+    fn take() -> mlua::Result<Self> {
+        KEPT.take().map_or_else(Self::new, Ok)
+    }
+
+    /// Leaves it for this thread's next script, unless it has grown too large.
+    fn keep(self) {
+        if self.lua.used_memory() <= KEPT_BYTES_MAX {
+            KEPT.set(Some(self));
         }
-        convert::to_lua(lua, reply)
-    };
+    }
 
-    let (is_ok, value, line): (bool, Value, usize) = lua.scope(|scope| {
+    fn new() -> mlua::Result<Self> {
+        let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
+        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        // Lua 5.1's parser does not protect the chunk's name from the collector.
+        lua.set_named_registry_value("chunk_name", CHUNK_NAME)?;
+
+        let limits =
+            Rc::new(Limits { deadline: Cell::new(Instant::now()), failure: RefCell::default() });
+        let [of_catch, of_search, of_encode, of_hook] = [(); 4].map(|()| Rc::clone(&limits));
         let host = lua.create_table_from([
-            ("call", scope.create_function(|lua, words| command(lua, words, true))?),
-            ("pcall", scope.create_function(|lua, words| command(lua, words, false))?),
-            ("catch", scope.create_function(|_, error: Value| limits.catch(&error))?),
-            ("search", scope.create_function(|lua, query| pattern::search(lua, limits, query))?),
+            ("catch", lua.create_function(move |_, error: Value| of_catch.catch(&error))?),
+            ("search", lua.create_function(move |lua, it| pattern::search(lua, &of_search, it))?),
             ("line", lua.create_function(|lua, ()| Ok(current_line(lua)))?),
             ("sha1hex", lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?),
             ("decode", lua.create_function(|lua, text: LuaString| json::decode(lua, &text))?),
             (
                 "encode",
-                scope.create_function(|lua, value: Value| json::encode(lua, limits, &value))?,
+                lua.create_function(move |lua, it: Value| json::encode(lua, &of_encode, &it))?,
             ),
         ])?;
         host.raw_set("null", Value::NULL)?;
-        lua.load(&PRELUDE[..]).set_mode(ChunkMode::Binary).call((host, script))
-    })?;
-    if is_ok {
-        return convert::to_reply(&value).map_err(|failure| limits.fail(failure));
+
+        let format = lua.globals().raw_get::<Table>("string")?.raw_get("format")?;
+        let run = lua.load(&PRELUDE[..]).set_mode(ChunkMode::Binary).call(host)?;
+        let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
+        lua.set_hook(triggers, move |_, _| of_hook.check().map(|()| VmState::Continue))?;
+        Ok(Self { run, format, scripts: lua.create_table()?, limits, lua })
     }
 
-    let error = match limits.catch(&value)? {
-        Some(message) if value.is_string() => format!("ERR {message}"),
-        Some(message) => message,
-        None => "ERR unknown error".into(),
-    };
-    Ok(Reply::Error(format!("{error} script: {}, on {CHUNK_NAME}:{line}.", eval.sha)))
+    fn compile(&self, sha: &str, text: &[u8]) -> mlua::Result<Function> {
+        if let Some(script) = self.scripts.raw_get::<Option<Function>>(sha)? {
+            return Ok(script);
+        }
+
+        let chunk = self.lua.load(text).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
+        let script = chunk.into_function()?;
+        self.scripts.raw_set(sha, &script)?;
+        Ok(script)
+    }
+
+    /// Returns a script's reply, and whether the interpreter can run another.
+    fn interpret(
+        &self,
+        eval: &Eval,
+        text: &[u8],
+        call: &mut Call<'_>,
+    ) -> mlua::Result<(Reply, bool)> {
+        let Self { run, format, limits, lua, .. } = self;
+        let script = self.compile(&eval.sha, text)?;
+        let keys = convert::strings(lua, &eval.keys)?;
+        let arguments = convert::strings(lua, &eval.arguments)?;
+        let methods = lua.create_table()?;
+        lua.set_type_metatable::<LuaString>(Some(methods.clone()));
+
+        let call = RefCell::new(call);
+        let command = |lua: &Lua, arguments: MultiValue, raises: bool| {
+            limits.check()?;
+            let reply = match convert::request(arguments, format) {
+                Ok(request) => call.borrow_mut()(request).map_err(|failure| limits.fail(failure))?,
+                Err(error) => Reply::Error(error),
+            };
+            if raises && let Reply::Error(error) = reply {
+                return Err(Error::RuntimeError(error));
+            }
+            convert::to_lua(lua, reply)
+        };
+
+        let (is_ok, value, line, is_reusable): (bool, Value, usize, bool) = lua.scope(|scope| {
+            let raising = scope.create_function(|lua, words| command(lua, words, true))?;
+            let protected = scope.create_function(|lua, words| command(lua, words, false))?;
+            run.call((script, keys, arguments, methods, raising, protected))
+        })?;
+        if is_ok {
+            let reply = convert::to_reply(&value).map_err(|failure| limits.fail(failure))?;
+            return Ok((reply, is_reusable));
+        }
+
+        let error = match limits.catch(&value)? {
+            Some(message) if value.is_string() => format!("ERR {message}"),
+            Some(message) => message,
+            None => "ERR unknown error".into(),
+        };
+        let error = format!("{error} script: {}, on {CHUNK_NAME}:{line}.", eval.sha);
+        Ok((Reply::Error(error), is_reusable))
+    }
 }
 
 /// Returns the line that the script is running.

@@ -104,6 +104,11 @@ impl Backend for ServiceBackend {
         client.read(self.consistency, query).await.map_err(failure)
     }
 
+    async fn read_stale(&self, query: Query) -> Result<Executed<Read>, Failure> {
+        let client = self.node.client().await.map_err(failure)?;
+        client.read(Consistency::AtLeast(Slot::ZERO), query).await.map_err(failure)
+    }
+
     fn has_data(&self) -> bool {
         let Some(node) = self.node.node() else { return false };
         let health = self.node.health();

@@ -21,7 +21,7 @@ use paxos::operations::admin::{AdminServing, Probes};
 use paxos::process::{Allowance, monitor};
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use paxos::types::cluster::ReplicaId;
+use paxos::types::cluster::{ReplicaId, Slot};
 use paxos::types::error::{RaiseError, Rejection, StopReason, Uncertainty};
 use paxos::{ClientError, Consistency};
 use resp_server::server::Shared;
@@ -282,6 +282,10 @@ impl Backend for NodeBackend {
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
         let asked = self.client.read(self.consistency, query);
         async { asked.await.map_err(failure) }
+    }
+
+    async fn read_stale(&self, query: Query) -> Result<Executed<Read>, Failure> {
+        self.client.read(Consistency::AtLeast(Slot::ZERO), query).await.map_err(failure)
     }
 
     fn has_data(&self) -> bool {

@@ -34,6 +34,14 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// acknowledged before the call.
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;
 
+    /// Like [`Backend::read`], on this replica's state, however old that is.
+    fn read_stale(
+        &self,
+        query: Query,
+    ) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
+        self.read(query)
+    }
+
     /// Returns whether the replica has joined its cluster and loaded the map.
     fn has_data(&self) -> bool {
         true

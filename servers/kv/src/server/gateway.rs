@@ -17,6 +17,7 @@ use resp_server::scan::{Filter, PAGE_KEYS};
 
 use crate::limits::{CONTENTION_TIMEOUT, LONG_REPLY_BYTES_MAX};
 use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::conflicts::Conflicts;
 use crate::store::claims::Turn;
 use crate::store::keyspace::Listing;
 use crate::store::op::{Command, Moment, Op, Outcome, Query, Read};
@@ -32,13 +33,14 @@ pub(crate) fn new_ticket() -> u64 {
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway<B> {
     pub(crate) backend: B,
+    pub(crate) conflicts: Arc<Conflicts>,
     /// Whether the store is known to return commands of level 0 unexecuted.
     is_upgraded: Arc<AtomicBool>,
 }
 
 impl<B: Backend> Gateway<B> {
     pub(crate) fn new(backend: B) -> Self {
-        Self { backend, is_upgraded: Arc::default() }
+        Self { backend, conflicts: Arc::new(Conflicts::new()), is_upgraded: Arc::default() }
     }
 
     /// Executes at least the first of the operations.

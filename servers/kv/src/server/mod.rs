@@ -2,6 +2,7 @@
 
 pub mod backend;
 pub mod command;
+mod conflicts;
 mod gateway;
 mod group;
 pub mod handler;

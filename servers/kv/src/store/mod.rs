@@ -40,10 +40,15 @@ impl Store {
     /// Returns an empty scratch store whose clock stands at a moment of another.
     pub(crate) fn at(moment: Moment) -> Self {
         let mut store = Self::default();
-        store.advance(moment.clock, 0);
-        store.0.metadata.ahead = moment.ahead;
+        store.set_clock(moment);
         store.0.writes = moment.version;
         store
+    }
+
+    /// Moves a scratch store's clock forward to a moment of another.
+    pub(crate) fn set_clock(&mut self, moment: Moment) {
+        self.advance(moment.clock, 0);
+        self.0.metadata.ahead = moment.ahead;
     }
 
     /// Adds the outcome of another store's `Get` or `Load` to a scratch store.

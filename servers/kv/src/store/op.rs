@@ -237,6 +237,20 @@ impl Op {
         keys.iter().chain(pairs.iter().map(|(key, _)| key))
     }
 
+    /// Returns whether it needs the time for more than to tell which keys have expired.
+    pub(crate) fn uses_clock(&self) -> bool {
+        match self {
+            Self::Read(read) => matches!(read, Read::Deadline(_) | Read::Moment),
+            Self::Write(
+                Write::SetExpiring { expiry, .. }
+                | Write::MSetExpiring(_, expiry)
+                | Write::Expire(_, expiry, _)
+                | Write::GetExpire(_, expiry),
+            ) => matches!(expiry, Expiry::After(_) | Expiry::At(_)),
+            Self::Write(write) => matches!(write, Write::Put { .. }),
+        }
+    }
+
     /// Returns an operation of level 0 that is equivalent while no key has a deadline.
     pub(crate) fn at_level_zero(&self) -> Option<Self> {
         use Read::{DbSize, Exists, Get, MGet, StrLen};

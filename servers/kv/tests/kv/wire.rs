@@ -32,9 +32,18 @@ pub(crate) struct Local {
     pub(crate) failure: Arc<Mutex<Option<Failure>>>,
     /// The number of operations in each group.
     pub(crate) groups: Arc<Mutex<Vec<usize>>>,
+    /// The state that stale reads see, if it is not the current one.
+    lagging: Arc<Mutex<Option<Store>>>,
+    /// The time for which the next command blocks its thread.
+    pub(crate) delay: Arc<Mutex<Duration>>,
 }
 
 impl Local {
+    /// Makes stale reads see the present state from now on.
+    pub(crate) fn start_lagging(&self) {
+        *self.lagging.lock().unwrap() = Some(self.store.lock().unwrap().clone());
+    }
+
     fn refusal(&self) -> Option<Failure> {
         self.failure.lock().unwrap().clone()
     }
@@ -45,6 +54,7 @@ impl Backend for Local {
         &self,
         command: Command,
     ) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send {
+        thread::sleep(std::mem::take(&mut *self.delay.lock().unwrap()));
         if let Command::Many(ops) | Command::Guarded { ops, .. } = &command {
             self.groups.lock().unwrap().push(ops.len());
         }
@@ -59,6 +69,14 @@ impl Backend for Local {
             Some(failure) => Err(failure),
             None => Ok(self.store.lock().unwrap().query(query, 0..wall_clock())),
         })
+    }
+
+    async fn read_stale(&self, query: Query) -> Result<Executed<Read>, Failure> {
+        let lagging = self.lagging.lock().unwrap().clone();
+        match lagging {
+            Some(store) => Ok(store.query(query, 0..wall_clock())),
+            None => self.read(query).await,
+        }
     }
 
     fn info(&self, section: InfoSection) -> String {

@@ -47,8 +47,10 @@ pub(super) async fn attempt<W: Workspace>(
             commit(workspace, jobs, replies).await.into_iter().chain(postponed).collect()
         }
         Err((position, failure)) => {
-            workspace.abandon().await;
-            if jobs.len() > 1 && matches!(failure, Failure::TooLarge(_)) {
+            let used = workspace.keys();
+            if workspace.abandon().await {
+                jobs[0].keys = used;
+            } else if jobs.len() > 1 && matches!(failure, Failure::TooLarge(_)) {
                 jobs[position].is_solitary = true;
             } else {
                 jobs.remove(position).finish(Err(failure.before_writing()));
@@ -145,7 +147,7 @@ fn call<W: Workspace>(
     mut request: Vec<Bytes>,
 ) -> Result<Reply, Failure> {
     if matches!(&request[..], [name] if name.eq_ignore_ascii_case(b"TIME")) {
-        return Ok(time(workspace.now()));
+        return Ok(time(Handle::current().block_on(workspace.now())?));
     }
 
     let error = match W::parse(database, &mut request) {

@@ -52,7 +52,7 @@ pub trait Workspace: Send + Sized + 'static {
     ) -> impl Future<Output = Result<Self, Failure>> + Send;
 
     /// Returns the time, in milliseconds since 1970. It stands still.
-    fn now(&self) -> u64;
+    fn now(&mut self) -> impl Future<Output = Result<u64, Failure>>;
 
     /// Runs a command on the copy, and loads the keys that are missing.
     fn run(&mut self, command: &Self::Command) -> impl Future<Output = Result<Reply, Failure>>;
@@ -66,8 +66,9 @@ pub trait Workspace: Send + Sized + 'static {
         watch: Option<&Self::Watch>,
     ) -> impl Future<Output = Result<Verdict, Failure>> + Send;
 
-    /// Discards the writes.
-    fn abandon(self) -> impl Future<Output = ()> + Send;
+    /// Discards the writes after a failure. Returns whether outdated keys or a slow cluster may
+    /// have caused that, so that the jobs should run again.
+    fn abandon(self) -> impl Future<Output = bool> + Send;
 }
 
 /// The result of a commit.
@@ -252,7 +253,9 @@ impl<W: Workspace> Runner<W> {
                 let unfinished = batch::attempt(&runner.store, jobs, &keys).await;
                 let mut queue = runner.lock();
                 queue.batches -= 1;
-                queue.busy.retain(|key| !keys.contains(key));
+                for key in &keys {
+                    queue.busy.remove(key);
+                }
                 unfinished.into_iter().rev().for_each(|job| queue.waiting.push_front(job));
                 runner.start_batches(&mut queue);
             });

@@ -215,7 +215,9 @@ impl Interpreter {
         let command = |lua: &Lua, arguments: MultiValue, raises: bool| {
             limits.check()?;
             let reply = match convert::request(arguments, format) {
-                Ok(request) => call.borrow_mut()(request).map_err(|failure| limits.fail(failure))?,
+                Ok(request) => {
+                    call.borrow_mut()(request).map_err(|failure| limits.fail(failure))?
+                }
                 Err(error) => Reply::Error(error),
             };
             if raises && let Reply::Error(error) = reply {

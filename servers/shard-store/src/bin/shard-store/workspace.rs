@@ -1,6 +1,7 @@
 //! Runs the steps of jobs, which are scripts and moves between lists, in a [`Scratch`].
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
 use bytes::Bytes;
 use paxos::sharding::placement::Span;
@@ -103,8 +104,8 @@ impl jobs::Workspace for Workspace {
         store.begin(keys, is_contended).await.map(Self).map_err(classify)
     }
 
-    fn now(&self) -> u64 {
-        self.0.date()
+    fn now(&mut self) -> impl Future<Output = Result<u64, Failure>> {
+        ready(Ok(self.0.date()))
     }
 
     async fn run(&mut self, operation: &Operation) -> Result<Reply, Failure> {
@@ -124,7 +125,8 @@ impl jobs::Workspace for Workspace {
         self.0.commit(watcher).await.map_err(classify)
     }
 
-    async fn abandon(self) {
+    async fn abandon(self) -> bool {
         self.0.abandon();
+        false
     }
 }

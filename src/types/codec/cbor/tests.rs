@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use futures::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use testkit::Rng;
 
 use super::*;
 use crate::runtime::wire::replay::Stack;
@@ -144,6 +145,64 @@ fn encoding_is_pinned_and_is_plain_cbor() {
     let bytes = encode(&value).unwrap();
     assert_eq!(bytes, b"\x84\x65Claim\xa1\x65Retry\x19\x01\xf4\xdaSome\xf6\x21");
     assert_eq!(ciborium::from_reader(&bytes[..]).ok(), Some(value));
+}
+
+/// Has a variant for each method of a serializer.
+#[derive(Debug, Deserialize, Serialize)]
+enum Tree {
+    Leaf,
+    Unsigned(u8, u16, u32, u64, u128),
+    Signed(i8, i16, i32, i64, i128),
+    Scalars { flag: bool, letter: char, single: f32, double: f64, text: String, bytes: Bytes },
+    Maybe(Option<Box<Tree>>, ()),
+    List(Vec<(Tree, core::ops::Range<u8>)>),
+    Map(HashMap<String, Tree>),
+    Flat { #[serde(flatten)] rest: BTreeMap<String, u64> },
+}
+
+fn draw_tree(rng: &mut Rng, depth: u32) -> Tree {
+    // The lengths of headers change at powers of two.
+    let power = 1_u128 << rng.below(128);
+    let near = rng.pick(&[power - 1, power, power | 0x17, power | 0x18, !power, !(power - 1)]);
+    let random = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
+    let wide = rng.pick(&[near, random >> power.ilog2()]);
+    let signed = wide.cast_signed();
+    let text = |rng: &mut Rng| {
+        let len = rng.pick(&[0, 1, 7, 8, 23, 24, 255, 256]);
+        (0..len).map(|_| rng.pick(&['a', 'b', '\0'])).collect::<String>()
+    };
+
+    let len = rng.below(5);
+    match rng.below(if depth == 0 { 5 } else { 9 }) {
+        0 => Tree::Leaf,
+        1 => Tree::Unsigned(wide as u8, wide as u16, wide as u32, wide as u64, wide),
+        2 => Tree::Signed(signed as i8, signed as i16, signed as i32, signed as i64, signed),
+        3 => Tree::Scalars {
+            flag: len == 0,
+            letter: rng.pick(&['a', 'é', '\u{10ffff}']),
+            single: rng.pick(&[0.1, 0.5, f32::MAX, f32::NAN]),
+            double: rng.pick(&[-0.0, 1e5, f64::INFINITY, f64::from_bits(wide as u64 >> 2)]),
+            text: text(rng),
+            bytes: text(rng).into(),
+        },
+        4 => Tree::Flat { rest: (0..len).map(|_| (text(rng), wide as u64)).collect() },
+        5 => Tree::Maybe((len > 0).then(|| draw_tree(rng, depth - 1).into()), ()),
+        6 => Tree::List((0..len).map(|_| (draw_tree(rng, depth - 1), 23..24)).collect()),
+        _ => Tree::Map((0..len).map(|_| (text(rng), draw_tree(rng, depth - 1))).collect()),
+    }
+}
+
+#[test]
+fn values_are_written_as_ciborium_writes_them() {
+    use ciborium::tag::Captured;
+
+    for seed in 0..2000 {
+        let tag = (seed % 2 == 0).then_some(seed);
+        let value = (Captured(tag, seed), draw_tree(&mut Rng::new(seed, 0), 3));
+        let mut expected = Vec::new();
+        ciborium::into_writer(&value, &mut expected).unwrap();
+        assert_eq!(encode_one_way(&value), Ok(expected), "seed {seed}");
+    }
 }
 
 #[test]

@@ -1,17 +1,33 @@
-//! An adapter around ciborium's serializer, which writes every byte.
+//! Encodes CBOR within a nesting limit, with the same bytes as ciborium's serializer.
 //!
-//! The adapter bounds the recursion, keeps `Some(None)` and `Some(())` distinct from `None`, and
-//! asks types for their human-readable form.
+//! Unlike that, it keeps `Some(None)` and `Some(())` distinct from `None`, and asks types for their
+//! human-readable form. docs/adr/requests.md explains why it writes the headers itself.
 
 use core::any::type_name;
-use core::cell::{Cell, RefCell};
 use std::io;
 
-use ciborium::tag::Required;
-use serde::ser::{self, Error as _, Serialize, Serializer};
+use ciborium_ll::{Encoder, Header, simple, tag};
+use serde::ser::{self, Serialize, Serializer};
 
 use super::{SOME_TAG, byte_sequence, check_nesting};
 use crate::types::codec::limits::{Fault, Guard, Limits};
+
+/// The major types, in their place in a header's first byte.
+const POSITIVE: u8 = 0;
+const NEGATIVE: u8 = 1 << 5;
+const BYTES: u8 = 2 << 5;
+const TEXT: u8 = 3 << 5;
+const ARRAY: u8 = 4 << 5;
+const MAP: u8 = 5 << 5;
+const TAG: u8 = 6 << 5;
+const SIMPLE: u8 = 7 << 5;
+/// Stands for an unknown length or, as a simple value, for its end.
+const INDEFINITE: u8 = 31;
+const HEADER_BYTES_MAX: usize = 9;
+
+/// The variants through which ciborium's types, such as its `Value`, ask for a tag or for none.
+const TAGGED: (Name, Name) = ("@@TAG@@", "@@TAGGED@@");
+const UNTAGGED: (Name, Name) = ("@@TAG@@", "@@UNTAGGED@@");
 
 /// The encoding of a long sequence of `u8`.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -37,23 +53,6 @@ pub(super) enum Mark {
 
 type Observer<'a> = &'a dyn Fn(Mark);
 
-/// The state that all levels of one value share.
-struct Traversal<'a> {
-    nesting: RefCell<Guard>,
-    allowed: Form,
-    used: Cell<Form>,
-    observer: Option<Observer<'a>>,
-}
-
-impl Traversal<'_> {
-    #[inline]
-    fn mark(&self, mark: Mark) {
-        if let Some(observer) = self.observer {
-            observer(mark);
-        }
-    }
-}
-
 /// Serde presents a set, or an iterator of a hash map, as a sequence. Only its type tells.
 fn is_set(type_name: &str) -> bool {
     let path = type_name.split('<').next().unwrap_or_default();
@@ -65,7 +64,7 @@ fn is_tag(type_name: &str) -> bool {
     type_name == "str" || type_name.ends_with("AdjacentlyTaggedEnumVariant")
 }
 
-/// Writes `value` to `out`.
+/// Writes `value` to `out`, with one call for each header and one for each string's content.
 pub(super) fn write<T: Serialize>(
     value: &T,
     nesting_max: usize,
@@ -93,125 +92,237 @@ pub(super) fn write_observed<T: Serialize>(
     out: impl io::Write,
     observer: Option<Observer<'_>>,
 ) -> Result<Form, Fault> {
-    let nesting = RefCell::new(Guard::new(Limits::request(nesting_max)));
-    let traversal = Traversal { nesting, allowed, used: Cell::new(Form::Array), observer };
-    let written = ciborium::into_writer(&Guarded { inner: value, traversal: &traversal }, out);
+    let guard = Guard::new(Limits::request(nesting_max));
+    let used = Form::Array;
+    let mut traversal = Traversal { out, guard, allowed, used, observer, is_tag_next: false };
+    let written = traversal.value(value);
 
-    check_nesting(traversal.nesting.into_inner(), nesting_max)?;
-    written.map(|()| traversal.used.get()).map_err(|error| match error {
-        ciborium::ser::Error::Io(error) => Fault::new(error),
-        ciborium::ser::Error::Value(message) => Fault::new(message),
-    })
+    check_nesting(traversal.guard, nesting_max)?;
+    written.map(|()| traversal.used)
 }
 
-/// A value, or one of the serializer's compound states, with the traversal's guard.
-struct Guarded<'g, T> {
-    inner: T,
-    traversal: &'g Traversal<'g>,
+type Name = &'static str;
+type Written = Result<(), Fault>;
+
+/// The state that all levels of one value share.
+struct Traversal<'o, W> {
+    out: W,
+    guard: Guard,
+    allowed: Form,
+    used: Form,
+    observer: Option<Observer<'o>>,
+    /// Whether the next unsigned integer is the number of a CBOR tag.
+    is_tag_next: bool,
 }
 
-impl<T: Serialize + ?Sized> Serialize for Guarded<'_, &T> {
-    fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
-        if self.traversal.observer.is_some() && is_tag(type_name::<T>()) {
-            self.traversal.mark(Mark::Tag);
+impl<W: io::Write> Traversal<'_, W> {
+    #[inline]
+    fn mark(&self, mark: Mark) {
+        if let Some(observer) = self.observer {
+            observer(mark);
         }
-        self.inner.serialize(Writer { inner, traversal: self.traversal, somes: 0 })
+    }
+
+    #[inline]
+    fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+        if self.observer.is_some() && is_tag(type_name::<T>()) {
+            self.mark(Mark::Tag);
+        }
+        value.serialize(Writer { traversal: self, somes: 0 })
+    }
+
+    #[inline]
+    fn put(&mut self, bytes: &[u8]) -> Written {
+        self.out.write_all(bytes).map_err(Fault::new)
+    }
+
+    /// Inlined, so that the header of a field's name or of a struct is a constant.
+    #[inline]
+    fn header(&mut self, major: u8, argument: u64) -> Written {
+        if argument < 24 {
+            return self.put(&[major | argument as u8]);
+        }
+        self.long_header(major, argument)
+    }
+
+    #[expect(clippy::big_endian_bytes, reason = "CBOR is big-endian")]
+    #[inline(never)]
+    fn long_header(&mut self, major: u8, argument: u64) -> Written {
+        let mut bytes = [0; HEADER_BYTES_MAX];
+        bytes[1..].copy_from_slice(&argument.to_be_bytes());
+        match argument {
+            ..0x100 => self.put(&[major | 0x18, bytes[8]]),
+            0x100..0x1_0000 => self.put(&[major | 0x19, bytes[7], bytes[8]]),
+            0x1_0000..0x1_0000_0000 => {
+                self.put(&[major | 0x1a, bytes[5], bytes[6], bytes[7], bytes[8]])
+            }
+            0x1_0000_0000.. => {
+                bytes[0] = major | 0x1b;
+                self.put(&bytes)
+            }
+        }
+    }
+
+    #[inline]
+    fn string(&mut self, major: u8, content: &[u8]) -> Written {
+        self.header(major, content.len() as u64)?;
+        self.put(content)
+    }
+
+    /// Writes an integer whose bits are inverted if it is negative.
+    #[expect(clippy::big_endian_bytes, reason = "CBOR is big-endian")]
+    fn wide_integer(&mut self, major: u8, magnitude: u128) -> Written {
+        if let Ok(narrow) = u64::try_from(magnitude) {
+            return self.header(major, narrow);
+        }
+        self.header(TAG, if major == NEGATIVE { tag::BIGNEG } else { tag::BIGPOS })?;
+        self.string(BYTES, &magnitude.to_be_bytes()[magnitude.leading_zeros() as usize / 8..])
+    }
+
+    /// Writes what precedes the data of a variant.
+    #[inline]
+    fn variant(&mut self, name: Name) -> Written {
+        self.header(MAP, 1)?;
+        self.string(TEXT, name.as_bytes())
     }
 }
 
-/// Null inside this many `Some`s.
-struct Null(usize);
-
-impl Serialize for Null {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0.checked_sub(1) {
-            Some(somes) => Required::<_, SOME_TAG>(Self(somes)).serialize(serializer),
-            None => serializer.serialize_none(),
-        }
-    }
-}
-
-struct Writer<'g, S> {
-    inner: S,
-    traversal: &'g Traversal<'g>,
+struct Writer<'t, 'o, W> {
+    traversal: &'t mut Traversal<'o, W>,
     /// The number of `Some`s entered since the last byte was written.
     somes: usize,
 }
 
-impl<'g, S: Serializer> Writer<'g, S> {
+impl<'t, 'o, W: io::Write> Writer<'t, 'o, W> {
     /// Runs `write` one level down.
-    fn nested(
-        self,
-        write: impl FnOnce(Self) -> Result<S::Ok, S::Error>,
-    ) -> Result<S::Ok, S::Error> {
-        let traversal = self.traversal;
-        traversal.nesting.borrow_mut().enter().map_err(S::Error::custom)?;
-        let written = write(self);
-        traversal.nesting.borrow_mut().leave();
+    #[inline]
+    fn nested(self, write: impl FnOnce(&mut Traversal<'o, W>) -> Written) -> Written {
+        self.traversal.guard.enter()?;
+        let written = write(self.traversal);
+        self.traversal.guard.leave();
         written
     }
 
-    /// Descends one level, until the compound that `begin` returns is ended.
-    fn compound<C>(
+    /// Descends one level, until the compound is ended. `variant` has the names of an enum and its variant.
+    #[inline]
+    fn compound(
         self,
-        begin: impl FnOnce(S) -> Result<C, S::Error>,
-    ) -> Result<Guarded<'g, C>, S::Error> {
-        self.traversal.nesting.borrow_mut().enter().map_err(S::Error::custom)?;
-        Ok(Guarded { inner: begin(self.inner)?, traversal: self.traversal })
-    }
-}
-
-macro_rules! primitives {
-    ($($method:ident: $type:ty),* $(,)?) => {$(
-        fn $method(self, value: $type) -> Result<S::Ok, S::Error> {
-            self.inner.$method(value)
+        mark: Option<Mark>,
+        variant: Option<(Name, Name)>,
+        major: u8,
+        len: Option<usize>,
+    ) -> Result<Compound<'t, 'o, W>, Fault> {
+        let traversal = self.traversal;
+        if let Some(mark) = mark {
+            traversal.mark(mark);
         }
-    )*};
+        traversal.guard.enter()?;
+
+        if variant == Some(TAGGED) {
+            traversal.is_tag_next = true;
+        } else {
+            variant.map_or(Ok(()), |(_, name)| traversal.variant(name))?;
+            match len {
+                Some(len) => traversal.header(major, len as u64)?,
+                None => traversal.put(&[major | INDEFINITE])?,
+            }
+        }
+        Ok(Compound { traversal, is_indefinite: len.is_none() })
+    }
 }
 
 macro_rules! compounds {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident $(, $mark:expr)*;)*) => {$(
-        type $state = Guarded<'g, S::$state>;
+    ($($method:ident($($argument:tt: $type:ty),*) -> $state:ident = $begin:tt;)*) => {$(
+        type $state = Compound<'t, 'o, W>;
 
-        fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
-            $(self.traversal.mark($mark);)*
-            self.compound(|inner| inner.$method($($argument),*))
+        #[inline]
+        fn $method(self, $($argument: $type),*) -> Result<Self::$state, Fault> {
+            self.compound $begin
         }
     )*};
 }
 
-type Name = &'static str;
+macro_rules! widen {
+    ($($wide:ident: $($method:ident($type:ty)),+;)*) => {$($(
+        #[inline]
+        fn $method(self, value: $type) -> Written {
+            self.$wide(value.into())
+        }
+    )+)*};
+}
 
-impl<'g, S: Serializer> Serializer for Writer<'g, S> {
-    type Ok = S::Ok;
-    type Error = S::Error;
-
-    primitives! {
-        serialize_bool: bool, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
-        serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
-        serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64,
-        serialize_i128: i128, serialize_u128: u128, serialize_f32: f32, serialize_f64: f64,
-    }
+impl<'t, 'o, W: io::Write> Serializer for Writer<'t, 'o, W> {
+    type Ok = ();
+    type Error = Fault;
 
     compounds! {
-        serialize_seq(len: Option<usize>) -> SerializeSeq;
-        serialize_tuple(len: usize) -> SerializeTuple;
-        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct, Mark::Type(name);
-        serialize_struct(name: Name, len: usize) -> SerializeStruct, Mark::Type(name);
-        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeTupleVariant, Mark::Variant;
-        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeStructVariant, Mark::Variant;
+        serialize_seq(len: Option<usize>) -> SerializeSeq = (None, None, ARRAY, len);
+        serialize_tuple(len: usize) -> SerializeTuple = (None, None, ARRAY, Some(len));
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct
+            = (Some(Mark::Type(name)), None, ARRAY, Some(len));
+        serialize_struct(name: Name, len: usize) -> SerializeStruct
+            = (Some(Mark::Type(name)), None, MAP, Some(len));
+        serialize_tuple_variant(of: Name, _: u32, name: Name, len: usize) -> SerializeTupleVariant
+            = (Some(Mark::Variant), Some((of, name)), ARRAY, Some(len));
+        serialize_struct_variant(_: Name, _: u32, name: Name, len: usize) -> SerializeStructVariant
+            = (Some(Mark::Variant), Some(("", name)), MAP, Some(len));
+        // A struct with `flatten` comes as a map without a length.
+        serialize_map(len: Option<usize>) -> SerializeMap = (len.and(Some(Mark::Map)), None, MAP, len);
     }
 
-    type SerializeMap = Guarded<'g, S::SerializeMap>;
+    widen! {
+        serialize_u64: serialize_u8(u8), serialize_u16(u16), serialize_u32(u32);
+        serialize_i64: serialize_i8(i8), serialize_i16(i16), serialize_i32(i32);
+        serialize_f64: serialize_f32(f32);
+    }
 
-    fn serialize_map(self, len: Option<usize>) -> Result<Self::SerializeMap, S::Error> {
-        // A struct with `flatten` comes as a map without a length.
-        if len.is_some() {
-            self.traversal.mark(Mark::Map);
-        }
-        self.compound(|inner| inner.serialize_map(len))
+    #[inline]
+    fn serialize_bool(self, value: bool) -> Written {
+        self.traversal.put(&[SIMPLE | if value { simple::TRUE } else { simple::FALSE }])
+    }
+
+    #[inline]
+    fn serialize_u64(self, value: u64) -> Written {
+        let major = if core::mem::take(&mut self.traversal.is_tag_next) { TAG } else { POSITIVE };
+        self.traversal.header(major, value)
+    }
+
+    #[inline]
+    fn serialize_i64(self, value: i64) -> Written {
+        let (major, magnitude) = if value < 0 { (NEGATIVE, !value) } else { (POSITIVE, value) };
+        self.traversal.header(major, magnitude.cast_unsigned())
+    }
+
+    fn serialize_u128(self, value: u128) -> Written {
+        self.traversal.wide_integer(POSITIVE, value)
+    }
+
+    fn serialize_i128(self, value: i128) -> Written {
+        let (major, magnitude) = if value < 0 { (NEGATIVE, !value) } else { (POSITIVE, value) };
+        self.traversal.wide_integer(major, magnitude.cast_unsigned())
+    }
+
+    /// `ciborium_ll` chooses the shortest form that keeps the value.
+    fn serialize_f64(self, value: f64) -> Written {
+        let mut bytes = [0; HEADER_BYTES_MAX];
+        let mut unused = &mut bytes[..];
+        Encoder::from(&mut unused).push(Header::Float(value)).map_err(Fault::new)?;
+        let len = HEADER_BYTES_MAX - unused.len();
+        self.traversal.put(&bytes[..len])
+    }
+
+    fn serialize_char(self, value: char) -> Written {
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+    }
+
+    #[inline]
+    fn serialize_str(self, value: &str) -> Written {
+        self.traversal.string(TEXT, value.as_bytes())
+    }
+
+    #[inline]
+    fn serialize_bytes(self, value: &[u8]) -> Written {
+        self.traversal.string(BYTES, value)
     }
 
     /// Inside `tag`, `untagged` and `flatten`, serde always reads the human-readable form, so the
@@ -220,7 +331,7 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         true
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<S::Ok, S::Error> {
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Written {
         let items = items.into_iter();
         if self.traversal.observer.is_some() && is_set(type_name::<I>()) {
             self.traversal.mark(Mark::Set);
@@ -230,85 +341,95 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
             return byte_sequence::serialize_each(self, items);
         }
 
-        self.traversal.used.set(Form::ByteString);
+        self.traversal.used = Form::ByteString;
         let bytes: Vec<u8> = items.map(byte_sequence::byte).collect();
-        self.nested(|writer| writer.inner.serialize_bytes(&bytes))
+        self.nested(|traversal| traversal.string(BYTES, &bytes))
     }
 
-    fn serialize_none(self) -> Result<S::Ok, S::Error> {
-        Null(self.somes).serialize(self.inner)
+    #[inline]
+    fn serialize_none(self) -> Written {
+        (0..self.somes).try_for_each(|_| self.traversal.header(TAG, SOME_TAG))?;
+        self.traversal.put(&[SIMPLE | simple::NULL])
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        self.nested(|writer| value.serialize(Self { somes: writer.somes + 1, ..writer }))
+    #[inline]
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+        let somes = self.somes + 1;
+        self.nested(|traversal| value.serialize(Writer { traversal, somes }))
     }
 
-    fn serialize_unit(self) -> Result<S::Ok, S::Error> {
+    #[inline]
+    fn serialize_unit(self) -> Written {
         self.serialize_none()
     }
 
-    fn serialize_unit_struct(self, name: Name) -> Result<S::Ok, S::Error> {
+    fn serialize_unit_struct(self, name: Name) -> Written {
         self.traversal.mark(Mark::Type(name));
         self.serialize_none()
     }
 
-    fn serialize_unit_variant(self, _: Name, _: u32, variant: Name) -> Result<S::Ok, S::Error> {
-        self.inner.serialize_str(variant)
+    #[inline]
+    fn serialize_unit_variant(self, _: Name, _: u32, variant: Name) -> Written {
+        self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T>(self, name: Name, value: &T) -> Result<S::Ok, S::Error>
-    where
-        T: Serialize + ?Sized,
-    {
+    #[inline]
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Name, value: &T) -> Written {
         self.traversal.mark(Mark::Type(name));
-        self.nested(|writer| value.serialize(writer))
+        let somes = self.somes;
+        self.nested(|traversal| value.serialize(Writer { traversal, somes }))
     }
 
+    #[inline]
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         name: Name,
-        index: u32,
+        _: u32,
         variant: Name,
         value: &T,
-    ) -> Result<S::Ok, S::Error> {
+    ) -> Written {
         self.traversal.mark(Mark::Variant);
-        self.nested(|Self { inner, traversal, .. }| {
-            inner.serialize_newtype_variant(
-                name,
-                index,
-                variant,
-                &Guarded { inner: value, traversal },
-            )
+        self.nested(|traversal| {
+            if (name, variant) != UNTAGGED {
+                traversal.variant(variant)?;
+            }
+            traversal.value(value)
         })
     }
 }
 
-/// Implements one of serde's compound traits by forwarding the given methods.
-macro_rules! forward {
-    ($trait:ident: $($method:ident($($key:ident)?)),+) => {
-        impl<C: ser::$trait> ser::$trait for Guarded<'_, C> {
-            type Ok = C::Ok;
-            type Error = C::Error;
+/// An array or a map whose header has been written.
+struct Compound<'t, 'o, W> {
+    traversal: &'t mut Traversal<'o, W>,
+    is_indefinite: bool,
+}
 
-            $(fn $method<T>(&mut self, $($key: Name,)? value: &T) -> Result<(), C::Error>
-            where
-                T: Serialize + ?Sized,
-            {
-                self.inner.$method($($key,)? &Guarded { inner: value, traversal: self.traversal })
+/// Implements one of serde's compound traits with the given methods.
+macro_rules! compound {
+    ($trait:ident: $($method:ident($($key:ident)?)),+) => {
+        impl<W: io::Write> ser::$trait for Compound<'_, '_, W> {
+            type Ok = ();
+            type Error = Fault;
+
+            $(#[inline]
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Written {
+                $(self.traversal.string(TEXT, $key.as_bytes())?;)?
+                self.traversal.value(value)
             })+
 
-            fn end(self) -> Result<C::Ok, C::Error> {
-                self.traversal.nesting.borrow_mut().leave();
-                self.inner.end()
+            #[inline]
+            fn end(self) -> Written {
+                self.traversal.guard.leave();
+                if self.is_indefinite { self.traversal.put(&[SIMPLE | INDEFINITE]) } else { Ok(()) }
             }
         }
     };
 }
 
-forward!(SerializeSeq: serialize_element());
-forward!(SerializeMap: serialize_key(), serialize_value());
-forward!(SerializeTuple: serialize_element());
-forward!(SerializeTupleStruct: serialize_field());
-forward!(SerializeTupleVariant: serialize_field());
-forward!(SerializeStruct: serialize_field(key));
-forward!(SerializeStructVariant: serialize_field(key));
+compound!(SerializeSeq: serialize_element());
+compound!(SerializeMap: serialize_key(), serialize_value());
+compound!(SerializeTuple: serialize_element());
+compound!(SerializeTupleStruct: serialize_field());
+compound!(SerializeTupleVariant: serialize_field());
+compound!(SerializeStruct: serialize_field(key));
+compound!(SerializeStructVariant: serialize_field(key));

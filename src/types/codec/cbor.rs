@@ -6,6 +6,7 @@
 //! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
 
 mod byte_sequence;
+mod comparison;
 pub(crate) mod diff;
 pub(crate) mod digest;
 pub(crate) mod fields;
@@ -24,12 +25,11 @@ mod writer;
 
 use core::any::type_name;
 use core::fmt;
-use core::ops::Deref;
-use std::io;
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::comparison::has_parts_of;
 use self::item::Item;
 use self::writer::Form;
 use super::limits::{Fault, Guard};
@@ -71,6 +71,16 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
         encode(command).map(Bytes::from)
     }
 
+    fn encode_to(&self, command: &C, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let start = out.len();
+        if append_compact(command, out).is_some() {
+            return Ok(());
+        }
+
+        out.truncate(start);
+        encode_plain(command).map(|bytes| out.extend_from_slice(&bytes))
+    }
+
     fn encode_short_lived(&self, command: &C) -> Result<Bytes, CodecError> {
         let take = |buffer: &mut Vec<u8>| {
             short_lived::copy(buffer).unwrap_or_else(|| scratch::take(buffer).into())
@@ -107,30 +117,36 @@ fn encode_plain<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, C
     Ok(bytes)
 }
 
-/// Encodes `value` with byte strings for its sequences of bytes. Returns `None` unless that reads
-/// back as a value with the same encoding, in any order. `take` returns the content of a buffer.
-fn encode_compact<T: Serialize + DeserializeOwned, B: Deref<Target = [u8]>>(
+/// Like [`append_compact`], with a buffer whose content `take` returns.
+fn encode_compact<T: Serialize + DeserializeOwned, B>(
     value: &T,
     take: impl FnOnce(&mut Vec<u8>) -> B,
 ) -> Option<B> {
+    scratch::with(|buffer| append_compact(value, buffer).map(|()| take(buffer)))
+}
+
+/// Encodes `value` with byte strings for its sequences of bytes. Returns `None` unless that reads
+/// back as a value with the same encoding, in any order.
+fn append_compact<T: Serialize + DeserializeOwned>(value: &T, out: &mut Vec<u8>) -> Option<()> {
     let write = |value: &T, out: &mut Vec<u8>| {
         writer::write_in_form(value, Form::ByteString, DEFAULT_NESTING_MAX, out).ok()
     };
-    scratch::with(|buffer| {
-        let form = write(value, buffer)?;
-        let bytes = take(buffer);
-        buffer.clear();
+    let start = out.len();
+    let form = write(value, out)?;
+    let bytes = &out[start..];
 
-        let (copy, fidelity) = reader::read_with_fidelity(&bytes, DEFAULT_NESTING_MAX).ok()?;
-        // An untagged enum could take the byte string for another variant.
-        if form == Form::ByteString && fidelity.has_untyped_bytes {
-            return None;
-        }
+    let (copy, fidelity) = reader::read_with_fidelity::<T>(bytes, DEFAULT_NESTING_MAX).ok()?;
+    // An untagged enum could take the byte string for another variant.
+    if form == Form::ByteString && fidelity.has_untyped_bytes {
+        return None;
+    }
+    if has_parts_of(&copy, bytes, Form::ByteString, DEFAULT_NESTING_MAX).ok()? {
+        return Some(());
+    }
 
-        buffer.reserve(bytes.len());
-        write(&copy, buffer)?;
-        (*bytes == **buffer || Histogram::of(&bytes) == Histogram::of(buffer)).then_some(bytes)
-    })
+    let mut rewritten = Vec::new();
+    write(&copy, &mut rewritten)?;
+    (Histogram::of(bytes) == Histogram::of(&rewritten)).then_some(())
 }
 
 /// Encodes `value` within the default nesting limit.
@@ -208,9 +224,8 @@ pub(crate) fn verify<T: Serialize + DeserializeOwned>(
     let copy: T = reader::read(bytes, nesting_max)
         .map_err(|fault| refuse(format_args!("it could not be decoded again: {fault}")))?;
 
-    let mut rewritten = Histogram::of(&[]);
-    writer::write(&copy, nesting_max, &mut rewritten).map_err(|f| error::<T>("encode", f))?;
-    if Histogram::of(bytes) != rewritten
+    let has_same_parts = has_parts_of(&copy, bytes, Form::Array, nesting_max);
+    if !has_same_parts.map_err(|fault| error::<T>("encode", fault))?
         && let Some(path) = loss::altered(bytes, copy, nesting_max)?
     {
         return Err(refuse(format_args!(
@@ -226,28 +241,12 @@ pub(crate) fn verify<T: Serialize + DeserializeOwned>(
 struct Histogram([usize; 256]);
 
 impl Histogram {
-    #[inline]
     fn of(bytes: &[u8]) -> Self {
-        let mut histogram = Self([0; 256]);
-        histogram.add(bytes);
-        histogram
-    }
-
-    fn add(&mut self, bytes: &[u8]) {
+        let mut counts = [0; 256];
         for byte in bytes {
-            self.0[usize::from(*byte)] += 1;
+            counts[usize::from(*byte)] += 1;
         }
-    }
-}
-
-impl io::Write for Histogram {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.add(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        Self(counts)
     }
 }
 

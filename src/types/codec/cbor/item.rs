@@ -47,7 +47,8 @@ pub(super) fn pull_common(rest: &mut &[u8]) -> Option<Header> {
 }
 
 /// Consumes a header and, for a string, its content.
-fn pull<'a>(rest: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
+#[inline]
+pub(super) fn pull<'a>(rest: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
     let header = pull_common(rest).or_else(|| Decoder::from(&mut *rest).pull().ok())?;
     let (Header::Bytes(Some(len)) | Header::Text(Some(len))) = header else {
         return Some((header, &[]));

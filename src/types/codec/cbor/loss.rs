@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::diff::{Diff, Difference, Pair};
 use super::item::Item;
-use super::{Histogram, append, reader, writer};
+use super::{Histogram, append, reader};
 use crate::types::codec::CodecError;
 
 /// `["\0", -1]`, which hardly any type accepts.
@@ -74,8 +74,8 @@ fn reencode<T: Serialize + DeserializeOwned>(
 ) -> Option<Histogram> {
     let histogram = catch_unwind(|| {
         let copy: T = reader::read(bytes, nesting_max).ok()?;
-        let mut histogram = Histogram::of(&[]);
-        writer::write(&copy, nesting_max, &mut histogram).ok().map(|()| histogram)
+        let mut rewritten = Vec::with_capacity(bytes.len());
+        append(&copy, nesting_max, &mut rewritten).ok().map(|()| Histogram::of(&rewritten))
     });
     histogram.ok().flatten()
 }
@@ -143,6 +143,10 @@ impl<'a> Search<'a> {
     }
 
     fn altered(mut self) -> Option<String> {
+        if Histogram::of(self.original.0) == self.histogram {
+            return None;
+        }
+
         let mut normalized = None;
         for (difference, pair) in Diff::new(self.original.0, self.rewritten, &[]) {
             let is_text = pair.before.text().and(pair.after.text()).is_some();

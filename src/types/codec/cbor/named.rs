@@ -1,12 +1,11 @@
 //! Encodes a value with the names of its types, which CBOR leaves out.
 
 use core::cell::{Cell, RefCell};
-use std::io;
 
 use serde::Serialize;
 
 use super::error;
-use super::writer::{self, Form, Mark};
+use super::writer::{self, Form, Mark, Output};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
 #[derive(Default)]
@@ -52,17 +51,4 @@ pub(crate) fn outer_name<T: Serialize>(value: &T, preferred: Option<&str>) -> Op
     writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(&observer))
         .ok()?;
     found.get()
-}
-
-struct Output<F>(F);
-
-impl<F: Fn(&[u8])> io::Write for Output<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

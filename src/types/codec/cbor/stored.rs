@@ -6,7 +6,6 @@
 
 use core::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
 use std::panic::catch_unwind;
 
 use ciborium_ll::Header;
@@ -15,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::fields::{hash_bytes, mix};
 use super::item::Item;
 use super::loss::{self, Loss};
-use super::writer::{self, Form, Mark};
+use super::writer::{self, Form, Mark, Output};
 use super::{Histogram, append, error, reader, scratch, verify};
 use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
 
@@ -117,19 +116,6 @@ struct Marked {
     marks: Vec<(usize, Mark)>,
 }
 
-struct Output<'a>(&'a RefCell<Marked>);
-
-impl io::Write for Output<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.borrow_mut().bytes.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 impl Marked {
     fn of<T: Serialize>(value: &T, form: Form, bytes: Vec<u8>) -> Option<Self> {
         let marked = RefCell::new(Self { bytes, form, marks: Vec::new() });
@@ -140,7 +126,8 @@ impl Marked {
             }
         };
 
-        writer::write_observed(value, form, NESTING_MAX, Output(&marked), Some(&observer)).ok()?;
+        let output = Output(|bytes: &[u8]| marked.borrow_mut().bytes.extend_from_slice(bytes));
+        writer::write_observed(value, form, NESTING_MAX, output, Some(&observer)).ok()?;
         Some(marked.into_inner())
     }
 

@@ -179,7 +179,7 @@ fn draw_tree(rng: &mut Rng, depth: u32) -> Tree {
         2 => Tree::Signed(signed as i8, signed as i16, signed as i32, signed as i64, signed),
         3 => Tree::Scalars {
             flag: len == 0,
-            letter: rng.pick(&['a', 'é', '\u{10ffff}']),
+            letter: rng.pick(&['a', '\u{e9}', '\u{10ffff}']),
             single: rng.pick(&[0.1, 0.5, f32::MAX, f32::NAN]),
             double: rng.pick(&[-0.0, 1e5, f64::INFINITY, f64::from_bits(wide as u64 >> 2)]),
             text: text(rng),
@@ -202,6 +202,58 @@ fn values_are_written_as_ciborium_writes_them() {
         let mut expected = Vec::new();
         ciborium::into_writer(&value, &mut expected).unwrap();
         assert_eq!(encode_one_way(&value), Ok(expected), "seed {seed}");
+    }
+}
+
+#[test]
+fn rare_forms_are_written_as_ciborium_writes_them() {
+    #[derive(Serialize)]
+    struct Unit;
+
+    #[derive(Serialize)]
+    struct Wrapped<T>(T);
+
+    #[derive(Serialize)]
+    struct Pair(Unit, Wrapped<ciborium::tag::Required<i128, { u64::MAX }>>);
+
+    /// A sequence of unknown length.
+    struct Odd(u8);
+
+    impl Serialize for Odd {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq((0..self.0).filter(|number| number % 2 == 1))
+        }
+    }
+
+    fn assert_alike(value: &impl Serialize) {
+        let mut expected = Vec::new();
+        ciborium::into_writer(value, &mut expected).unwrap();
+        assert_eq!(encode_one_way(value), Ok(expected));
+    }
+
+    assert_alike(&Pair(Unit, Wrapped(ciborium::tag::Required(i128::MIN))));
+    assert_alike(&[Odd(0), Odd(1), Odd(60)]);
+    // This calls `collect_str`.
+    assert_alike(&format_args!("{:>300}", '\u{e9}'));
+    assert_alike(&"a".repeat(1 << 16));
+    assert_alike(&[0xffc0_0000, 0x7fc0_0001, 0x3380_0000, 1].map(f32::from_bits));
+    assert_alike(&[0xfff8 << 48, 0x7ff8_0000_2000_0000, 0x7ff0 << 48 | 1, 1].map(f64::from_bits));
+}
+
+#[test]
+fn comparison_ignores_the_order_of_maps_and_finds_any_changed_byte() {
+    for seed in 0..2000 {
+        let rng = &mut Rng::new(seed, 0);
+        let mut bytes = encode_one_way(&draw_tree(rng, 3)).unwrap();
+        let copy: Tree = decode(&bytes, DEFAULT_NESTING_MAX).unwrap();
+        let is_alike =
+            |bytes: &[u8]| has_parts_of(&copy, bytes, Form::Array, DEFAULT_NESTING_MAX).unwrap();
+        assert!(is_alike(&bytes), "seed {seed}");
+        assert!(!is_alike(&[&bytes[..], &[0]].concat()), "seed {seed}");
+
+        let index = rng.below(bytes.len() as u64) as usize;
+        bytes[index] ^= 1 << rng.below(8);
+        assert!(!is_alike(&bytes), "seed {seed}");
     }
 }
 
@@ -383,7 +435,7 @@ fn encodings_of_any_length_leave_nothing_in_the_shared_buffer() {
 }
 
 #[test]
-fn short_lived_encoding_has_the_same_bytes_and_refusals() {
+fn short_lived_and_appended_encodings_have_the_same_bytes_and_refusals() {
     #[derive(Deserialize, Serialize)]
     struct Lossy {
         #[serde(skip_deserializing)]
@@ -393,6 +445,14 @@ fn short_lived_encoding_has_the_same_bytes_and_refusals() {
     for len in [0, 300, 600, 20_000] {
         let command = Old::Add { name: "a".to_owned(), gone: vec![200; len] };
         assert_eq!(Cbor.encode_short_lived(&command).unwrap(), Cbor.encode(&command).unwrap());
+
+        let mut out = vec![7];
+        Cbor.encode_to(&command, &mut out).unwrap();
+        assert_eq!(out, [&[7], &Cbor.encode(&command).unwrap()[..]].concat());
     }
+
+    let mut out = vec![7];
+    assert_refused(Cbor.encode_to(&Lossy { cache: 1 }, &mut out), "a different value");
+    assert_eq!(out, [7]);
     assert_refused(Cbor.encode_short_lived(&Lossy { cache: 1 }), "a different value");
 }

@@ -53,6 +53,25 @@ pub(super) enum Mark {
 
 type Observer<'a> = &'a dyn Fn(Mark);
 
+/// Passes each part of an encoding to a function.
+pub(super) struct Output<F>(pub(super) F);
+
+impl<F: FnMut(&[u8])> io::Write for Output<F> {
+    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
+        self.write_all(part).map(|()| part.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, part: &[u8]) -> io::Result<()> {
+        self.0(part);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Serde presents a set, or an iterator of a hash map, as a sequence. Only its type tells.
 fn is_set(type_name: &str) -> bool {
     let path = type_name.split('<').next().unwrap_or_default();

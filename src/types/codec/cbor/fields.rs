@@ -42,14 +42,17 @@ pub(crate) struct Hashes {
 }
 
 impl Hashes {
+    #[inline]
     fn both(hash: u64) -> Self {
         Self { portable: hash, exact: hash }
     }
 
+    #[inline]
     fn then(self, next: Self) -> Self {
         Self { portable: mix(self.portable, next.portable), exact: mix(self.exact, next.exact) }
     }
 
+    #[inline]
     fn add(&mut self, other: Self) {
         self.portable = self.portable.wrapping_add(other.portable);
         self.exact = self.exact.wrapping_add(other.exact);
@@ -57,6 +60,7 @@ impl Hashes {
 }
 
 /// Combines two words with the finalizer of `SplitMix64`.
+#[inline]
 pub(super) fn mix(first: u64, second: u64) -> u64 {
     let word = first.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ second;
     let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -64,6 +68,7 @@ pub(super) fn mix(first: u64, second: u64) -> u64 {
     word ^ word >> 31
 }
 
+#[inline]
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hash = bytes.len() as u64;
     let mut rest = bytes;
@@ -154,11 +159,13 @@ impl Walk {
         self.hash(Place { node: 0, keys: 0, is_stored: true }, state)
     }
 
+    #[inline]
     fn hash<T: Serialize + ?Sized>(&mut self, place: Place, value: &T) -> Result<Hashes, Fault> {
         value.serialize(Walker { walk: self, place, declared: type_name::<T>() })
     }
 
     /// Hashes a value that a `Serialize` implementation passed, which may be a temporary.
+    #[inline]
     fn hash_part<T>(&mut self, mut place: Place, value: &T) -> Result<Hashes, Fault>
     where
         T: Serialize + ?Sized,
@@ -177,12 +184,16 @@ impl Walk {
     }
 
     /// Returns the node of a field, or `None` if its path is too long.
+    #[inline]
     fn child(&mut self, parent: usize, name: Name) -> Option<usize> {
+        let known = self.nodes[parent].children.iter().find(|(known, _)| *known == name);
+        known.map(|(_, child)| *child).or_else(|| self.new_child(parent, name))
+    }
+
+    #[cold]
+    fn new_child(&mut self, parent: usize, name: Name) -> Option<usize> {
         let next = self.nodes.len();
         let node = &mut self.nodes[parent];
-        if let Some((_, child)) = node.children.iter().find(|(known, _)| *known == name) {
-            return Some(*child);
-        }
         if node.depth == PATH_NAMES_MAX {
             node.labels.insert(hash_bytes(name.as_bytes()));
             return None;
@@ -203,10 +214,12 @@ struct Walker<'w> {
 }
 
 impl<'w> Walker<'w> {
+    #[inline]
     fn note(&mut self, kind: Kind) {
         self.walk.nodes[self.place.node].kinds |= 1 << kind as u8;
     }
 
+    #[inline]
     fn scalar(mut self, kind: Kind, word: u64) -> Hashes {
         self.note(kind);
         Hashes::both(mix(kind as u64, word))
@@ -230,6 +243,7 @@ impl<'w> Walker<'w> {
         hashes
     }
 
+    #[inline]
     fn compound(mut self, kind: Kind) -> Result<Compound<'w>, Fault> {
         self.note(kind);
         self.walk.guard.enter()?;
@@ -265,17 +279,20 @@ struct Compound<'w> {
 
 impl Compound<'_> {
     /// Adds a value to the digests of its field.
+    #[inline]
     fn record(&mut self, node: usize, hashes: Hashes) {
         let node = &mut self.walk.nodes[node];
         node.count += 1;
         node.sum.add(Hashes::both(self.place.keys).then(hashes));
     }
 
+    #[inline]
     fn push<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Fault> {
         self.sum = self.sum.then(self.walk.hash_part(self.place, value)?);
         Ok(())
     }
 
+    #[inline]
     fn finish(mut self) -> Hashes {
         self.walk.guard.leave();
         let hashes = self.sum.then(Hashes::default());
@@ -289,6 +306,7 @@ impl Compound<'_> {
 
 macro_rules! integers {
     ($($method:ident($type:ty)),*) => {$(
+        #[inline]
         fn $method(self, value: $type) -> Result<Hashes, Fault> {
             self.serialize_i128(value.into())
         }
@@ -311,14 +329,17 @@ impl<'w> ser::Serializer for Walker<'w> {
         serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64)
     }
 
+    #[inline]
     fn serialize_i128(self, value: i128) -> Result<Hashes, Fault> {
         self.serialize_u128(value.cast_unsigned())
     }
 
+    #[inline]
     fn serialize_u128(self, value: u128) -> Result<Hashes, Fault> {
         Ok(self.scalar(Kind::Integer, mix((value >> 64) as u64, value as u64)))
     }
 
+    #[inline]
     fn serialize_bool(self, value: bool) -> Result<Hashes, Fault> {
         Ok(self.scalar(Kind::Bool, value.into()))
     }
@@ -335,6 +356,7 @@ impl<'w> ser::Serializer for Walker<'w> {
         self.serialize_str(value.encode_utf8(&mut [0; 4]))
     }
 
+    #[inline]
     fn serialize_str(mut self, value: &str) -> Result<Hashes, Fault> {
         // Serde passes tags and the names of flattened fields as a bare `str`.
         if self.declared == type_name::<str>() {
@@ -343,10 +365,12 @@ impl<'w> ser::Serializer for Walker<'w> {
         Ok(self.scalar(Kind::Text, hash_bytes(value.as_bytes())))
     }
 
+    #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Result<Hashes, Fault> {
         Ok(self.scalar(Kind::Bytes, hash_bytes(value)))
     }
 
+    #[inline]
     fn serialize_none(self) -> Result<Hashes, Fault> {
         Ok(self.scalar(Kind::Null, 0))
     }
@@ -355,6 +379,7 @@ impl<'w> ser::Serializer for Walker<'w> {
         self.nested(value).map(|hashes| Hashes { exact: mix(0, hashes.exact), ..hashes })
     }
 
+    #[inline]
     fn serialize_unit(self) -> Result<Hashes, Fault> {
         self.serialize_none()
     }
@@ -431,6 +456,7 @@ impl<'w> ser::Serializer for Walker<'w> {
         self.serialize_tuple(len)
     }
 
+    #[inline]
     fn serialize_struct(self, _: Name, _: usize) -> Result<Compound<'w>, Fault> {
         self.compound(Kind::Struct)
     }
@@ -468,6 +494,7 @@ macro_rules! compound {
 
             $($methods)*
 
+            #[inline]
             fn end(self) -> Result<Hashes, Fault> {
                 Ok(self.finish())
             }
@@ -494,6 +521,7 @@ compound!(SerializeTupleStruct, SerializeTupleVariant => {
 });
 
 compound!(SerializeStruct, SerializeStructVariant => {
+    #[inline]
     fn serialize_field<T>(&mut self, name: Name, value: &T) -> Result<(), Fault>
     where
         T: Serialize + ?Sized,
@@ -519,10 +547,12 @@ compound!(SerializeStruct, SerializeStructVariant => {
 });
 
 compound!(SerializeMap => {
+    #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Fault> {
         self.walk.hash(self.place, key).map(|key| self.key = key)
     }
 
+    #[inline]
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Fault> {
         let place = Place { keys: mix(self.place.keys, self.key.portable), ..self.place };
         self.walk.hash(place, value).map(|value| self.sum.add(self.key.then(value)))

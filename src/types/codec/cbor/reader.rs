@@ -69,6 +69,7 @@ pub(super) fn bytes_read<'de, T: Deserialize<'de>>(bytes: &'de [u8], nesting_max
     bytes.len() - reader.rest.len()
 }
 
+#[cold]
 fn truncated() -> Fault {
     Fault::new("the bytes end before the value does")
 }
@@ -124,10 +125,12 @@ impl<'de> Reader<'de> {
         Ok(found)
     }
 
+    #[inline]
     fn bytes(&mut self, len: usize) -> Result<&'de [u8], Fault> {
         self.rest.split_off(..len).ok_or_else(truncated)
     }
 
+    #[inline]
     fn text(&mut self, len: usize) -> Result<&'de str, Fault> {
         let text = str::from_utf8(self.bytes(len)?).map_err(Fault::new)?;
         self.fidelity.text_sum += text_weight(text);
@@ -143,6 +146,7 @@ impl<'de> Reader<'de> {
     }
 
     /// Runs `read` this many levels down.
+    #[inline]
     fn nested<T>(
         &mut self,
         levels: usize,
@@ -221,15 +225,38 @@ macro_rules! typed {
     )*};
 }
 
+/// Like `typed`, with a shortcut for the header that the type expects.
+macro_rules! expecting {
+    ($header:pat => |$reader:ident| $visit:ident($value:expr): $($method:ident),*) => {$(
+        #[inline]
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+            let $reader = self;
+            let mut rest = $reader.rest;
+            let Some($header) = pull_common(&mut rest) else { return $reader.item(1, visitor) };
+            $reader.rest = rest;
+            visitor.$visit($value)
+        }
+    )*};
+}
+
 impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     type Error = Fault;
 
+    expecting! {
+        Header::Text(Some(len)) => |reader| visit_borrowed_str(reader.text(len)?):
+        deserialize_str, deserialize_string, deserialize_identifier
+    }
+
+    expecting! {
+        Header::Positive(number) => |reader| visit_u64(number):
+        deserialize_i8, deserialize_i16, deserialize_i32, deserialize_i64,
+        deserialize_u8, deserialize_u16, deserialize_u32, deserialize_u64
+    }
+
     typed! {
         deserialize_bool(), deserialize_char(), deserialize_f64(),
-        deserialize_i8(), deserialize_i16(), deserialize_i32(), deserialize_i64(),
-        deserialize_u8(), deserialize_u16(), deserialize_u32(), deserialize_u64(),
-        deserialize_i128(), deserialize_u128(), deserialize_str(), deserialize_string(),
-        deserialize_bytes(), deserialize_byte_buf(), deserialize_identifier(), deserialize_map(),
+        deserialize_i128(), deserialize_u128(),
+        deserialize_bytes(), deserialize_byte_buf(), deserialize_map(),
         deserialize_unit(), deserialize_unit_struct(&'static str),
         deserialize_tuple_struct(&'static str, usize),
         deserialize_struct(&'static str, &'static [&'static str]),
@@ -325,6 +352,7 @@ impl Elements<'_, '_> {
     }
 
     /// Passes on the visitor's result if it read every element.
+    #[inline]
     fn end<T>(&mut self, value: Result<T, Fault>) -> Result<T, Fault> {
         if value.is_ok() && self.advance()? {
             return Err(Fault::new("an array or map has more elements than its type"));
@@ -336,6 +364,7 @@ impl Elements<'_, '_> {
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Fault;
 
+    #[inline]
     fn next_element_seed<S>(&mut self, seed: S) -> Result<Option<S::Value>, Fault>
     where
         S: DeserializeSeed<'de>,
@@ -351,6 +380,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
 impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
     type Error = Fault;
 
+    #[inline]
     fn next_key_seed<S>(&mut self, seed: S) -> Result<Option<S::Value>, Fault>
     where
         S: DeserializeSeed<'de>,
@@ -358,6 +388,7 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
         de::SeqAccess::next_element_seed(self, seed)
     }
 
+    #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Fault> {
         seed.deserialize(&mut *self.reader)
     }

@@ -153,11 +153,21 @@ enum Tree {
     Leaf,
     Unsigned(u8, u16, u32, u64, u128),
     Signed(i8, i16, i32, i64, i128),
-    Scalars { flag: bool, letter: char, single: f32, double: f64, text: String, bytes: Bytes },
+    Scalars {
+        flag: bool,
+        letter: char,
+        single: f32,
+        double: f64,
+        text: String,
+        bytes: Bytes,
+    },
     Maybe(Option<Box<Tree>>, ()),
     List(Vec<(Tree, core::ops::Range<u8>)>),
     Map(HashMap<String, Tree>),
-    Flat { #[serde(flatten)] rest: BTreeMap<String, u64> },
+    Flat {
+        #[serde(flatten)]
+        rest: BTreeMap<String, u64>,
+    },
 }
 
 fn draw_tree(rng: &mut Rng, depth: u32) -> Tree {

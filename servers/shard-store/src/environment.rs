@@ -53,6 +53,11 @@ pub trait Environment: Send + Sync + 'static {
     /// Waits for at least `span`.
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send;
 
+    /// Like [`Environment::sleep`], for a wait whose end a client's reply follows.
+    fn sleep_precisely(&self, span: Duration) -> impl Future<Output = ()> + Send {
+        self.sleep(span)
+    }
+
     /// Runs a task until it ends or the host stops.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 

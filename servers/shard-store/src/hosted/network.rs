@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
 use std::sync::OnceLock;
+use std::thread;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,6 +17,8 @@ use paxos::types::capacity::Shortage;
 use paxos::types::cluster::{GroupId, ReplicaId, Slot};
 use paxos::{ClientError, Consistency, Group, HostService};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 
 use super::clock::Clock;
 use super::machine::{Machine, Machines};
@@ -26,6 +29,10 @@ use crate::shard::{Command, Query, Reply, Shard};
 /// The time that a shard has for a request, unless the network or the disks are slow.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Tokio's timers are about a millisecond late, which matters only to waits up to this length.
+const PRECISE_SLEEP_MAX: Duration = Duration::from_millis(10);
+/// The most threads that sleep for such waits. Further waits share the ticks of tokio's timer.
+const SLEEPERS_MAX: usize = 4;
 
 type ShardGroup = Group<paxos::service::Machine<Machine>>;
 
@@ -64,6 +71,7 @@ pub struct Network {
     shards: Mutex<BTreeMap<GroupId, ShardGroup>>,
     map: OnceLock<Group<ShardMap>>,
     random: (RandomState, AtomicU64),
+    sleepers: Semaphore,
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
@@ -84,6 +92,7 @@ impl Network {
             shards: Mutex::default(),
             map: OnceLock::new(),
             random: Default::default(),
+            sleepers: Semaphore::new(SLEEPERS_MAX),
         }
     }
 
@@ -219,6 +228,14 @@ impl Environment for Network {
 
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send {
         tokio::time::sleep(span)
+    }
+
+    async fn sleep_precisely(&self, span: Duration) {
+        let permit = self.sleepers.try_acquire().ok().filter(|_| span <= PRECISE_SLEEP_MAX);
+        // The thread fails to start only when the runtime stops.
+        if permit.is_none() || spawn_blocking(move || thread::sleep(span)).await.is_err() {
+            self.sleep(span).await;
+        }
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {

@@ -309,7 +309,7 @@ impl<E: Environment> Store<E> {
 
     async fn commit_wait(&self, at: Timestamp) {
         while let Some(left) = self.0.env.now().wait_for(at) {
-            self.0.env.sleep(left).await;
+            self.0.env.sleep_precisely(left).await;
         }
     }
 

@@ -239,6 +239,12 @@ impl Driver {
             Ok(ref message) => {
                 if let Body::Heartbeat(heartbeat) = &message.body {
                     self.progress.on_heartbeat(from, heartbeat);
+                    // Readiness waits for the first measurement, which needs the leader's echo.
+                    if self.progress.is_unmeasured()
+                        && heartbeat.leader.is_some_and(|ballot| ballot.leader() == from)
+                    {
+                        self.env.mark_status_changed();
+                    }
                     self.hosting.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
                     if self.links.measure_heartbeat(&self.env, from, now) {
                         let Self { clocks, env, replica, links, .. } = self;

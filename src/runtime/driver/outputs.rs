@@ -182,6 +182,9 @@ impl Driver {
         let slots = self.log.delivered().distance_from(self.env.shared.applied());
         meters.apply_slots_waiting.set(slots as usize);
 
+        if self.progress.has_first_pace(self.env.shared.applied()) {
+            self.env.mark_status_changed();
+        }
         let interval = self.env.config.heartbeat_interval;
         let is_fresh =
             !self.env.has_status_changed.take() && now.since(self.timer.published_at) < interval;

@@ -14,7 +14,7 @@ use paxos::types::cluster::{Epoch, Slot};
 use server_kit::listen::keep_protections;
 use server_kit::program;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::config::deployment::{self, Deployment};
 use crate::config::flags::Flags;
@@ -212,7 +212,7 @@ impl Opened {
         if let Some(node) = service.node().filter(|_| !self.was_empty) {
             replica::catch_up(node).await;
             while service.health() == Health::CatchingUp {
-                sleep(POLL_PAUSE).await;
+                let _is_late = timeout(POLL_PAUSE, service.ready()).await.is_err();
             }
             is_new = !service.health().is_ready() && self.lacks_state();
             if is_new {

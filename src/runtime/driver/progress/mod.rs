@@ -78,6 +78,17 @@ impl ProgressTracker {
         self.own.pace == Pace::Current
     }
 
+    /// Returns whether the first measurement of this replica's pace has yet to end.
+    pub(super) fn is_unmeasured(&self) -> bool {
+        self.own.pace == Pace::Unknown
+    }
+
+    /// Returns whether that measurement would end now.
+    pub(super) fn has_first_pace(&self, applied: Slot) -> bool {
+        let has_reached = self.own.goal.is_some_and(|(goal, _)| applied >= goal);
+        self.is_unmeasured() && self.hears_leader() && has_reached
+    }
+
     pub(super) fn on_heartbeat(&mut self, from: ReplicaId, heartbeat: &Heartbeat) {
         let peer = self.peers.entry(from).or_default();
         peer.committed = heartbeat.committed;

@@ -14,7 +14,7 @@ use bytes::{BufMut as _, Bytes};
 use etcd_api::messages::{
     self, Event, KeyValue, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
 };
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Response, header};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -24,6 +24,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::fault;
+use crate::api::limits::PREFIX_LEN;
 
 /// Copied bytes are sent in frames of about this size. A larger value is a frame of its own.
 const FRAME_BYTES: usize = 32 << 10;
@@ -75,14 +76,38 @@ impl Listing for TxnResponse {
 
 type Answers<B> = BoxStream<'static, Result<B, Status>>;
 
-/// Returns the gRPC response to a unary call.
+/// Returns the gRPC response to a unary call, encoded in one piece.
+pub(super) fn whole(answer: &impl Message) -> Response<Body> {
+    let Ok(length) = u32::try_from(answer.encoded_len()) else {
+        return fault::too_large().into_http();
+    };
+
+    let mut buffer = Vec::with_capacity(length as usize + PREFIX_LEN);
+    put_prefix(&mut buffer, length);
+    answer.encode_raw(&mut buffer);
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    with_frames(stream::iter([Frame::data(buffer.into()), Frame::trailers(trailers)]))
+}
+
+/// Like [`whole`], but encodes a long list as the client reads it.
 pub(super) fn unary(answer: impl Listing) -> Response<Body> {
-    let is_large = answer.encoded_len() >= LARGE_BYTES;
+    let length = answer.encoded_len();
+    if length < FRAME_BYTES {
+        return whole(&answer);
+    }
+
     let mut response = response(stream::iter([Ok(answer)]).boxed());
-    if is_large {
+    if length >= LARGE_BYTES {
         response.extensions_mut().insert(Large);
     }
     response
+}
+
+/// Appends the prefix of a gRPC message: no compression, and the length.
+fn put_prefix(buffer: &mut Vec<u8>, length: u32) {
+    buffer.put_u8(0);
+    buffer.put_u32(length);
 }
 
 /// Returns the gRPC response that carries `answers`.
@@ -93,8 +118,10 @@ pub(super) fn response<B: Listing>(answers: Answers<B>) -> Response<Body> {
         buffer: Vec::new(),
         frames: VecDeque::new(),
     };
-    let frames = stream::poll_fn(move |context| encoder.poll_frame(context));
+    with_frames(stream::poll_fn(move |context| encoder.poll_frame(context)))
+}
 
+fn with_frames(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Response<Body> {
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Status>))));
     response
         .headers_mut()
@@ -139,10 +166,8 @@ impl<B: Listing> Encoder<B> {
             return self.end(&fault::too_large());
         };
 
-        // The prefix of a gRPC message: no compression, and the length.
-        self.buffer.reserve(FRAME_BYTES.min(length as usize) + 5);
-        self.buffer.put_u8(0);
-        self.buffer.put_u32(length);
+        self.buffer.reserve(FRAME_BYTES.min(length as usize) + PREFIX_LEN);
+        put_prefix(&mut self.buffer, length);
         self.encode_head(response);
     }
 

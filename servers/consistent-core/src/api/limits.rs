@@ -27,7 +27,7 @@ const FIELDS_MAX: usize = 4096;
 /// Maximum depth of nested transactions. The protobuf decoder allows no more.
 const DEPTH_MAX: usize = 50;
 /// The length of the prefix of a gRPC message: a compression flag and the message's length.
-const PREFIX_LEN: usize = 5;
+pub(super) const PREFIX_LEN: usize = 5;
 
 /// Returns a server for one call, and the call with its messages limited in size.
 pub(super) fn guard<A, B>(

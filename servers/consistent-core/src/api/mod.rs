@@ -22,72 +22,78 @@ mod watch;
 
 use std::future::Future;
 
-use futures::future::{BoxFuture, FutureExt, TryFutureExt as _};
+use futures::future::{BoxFuture, FutureExt, ready};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use tonic::body::Body;
-use tonic::server::{StreamingService, UnaryService};
+use tonic::server::StreamingService;
 use tonic::{Status, Streaming};
 
 use crate::api::watch::Needs;
 use crate::member::Member;
 use crate::server::drain::Stopping;
 
+/// A call in progress. Only the handler that it needs takes memory, and is not copied again.
+type Handling = BoxFuture<'static, Response<Body>>;
+
 /// Handles one gRPC call.
-pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body> {
+pub(crate) fn answer(member: Member, call: Request<Body>) -> impl Future<Output = Response<Body>> {
     let started = member.metrics.start_call(call.uri().path());
-    let response = route(member, call).await;
-    match started {
+    route(member, call).map(|response| match started {
         Some(started) => started.finish(response),
         None => response,
-    }
+    })
 }
 
-async fn route(member: Member, call: Request<Body>) -> Response<Body> {
+fn refused(status: Status) -> Handling {
+    ready(status.into_http()).boxed()
+}
+
+fn route(member: Member, call: Request<Body>) -> Handling {
     let needs = needs(call.headers());
     if needs == Needs::Leader && member.leader().is_none() {
-        return fault::no_leader().into_http();
+        return refused(fault::no_leader());
     }
 
-    let path = call.uri().path().to_owned();
+    let path = call.uri().path();
     let is_for_learners =
         ["/Range", "/Status", "/Snapshot"].iter().any(|name| path.ends_with(name));
     if !is_for_learners && let Err(status) = check_voter(&member) {
-        return status.into_http();
+        return refused(status);
     }
 
     let Some(method) = path.strip_prefix("/etcdserverpb.") else {
-        return services::route(member, call, needs).await;
+        return services::route(member, call, needs);
     };
 
     match method {
-        "KV/Range" => listing(member, call, keys::range).await,
-        "KV/Put" => unary(member, call, keys::put).await,
-        "KV/DeleteRange" => unary(member, call, keys::delete).await,
-        "KV/Txn" => listing(member, call, keys::txn).await,
-        "KV/Compact" => unary(member, call, keys::compaction).await,
-        "Watch/Watch" => watch_call(member, call, needs),
-        "Lease/LeaseGrant" => unary(member, call, leases::grant).await,
-        "Lease/LeaseRevoke" => unary(member, call, leases::revoke).await,
+        "KV/Range" => listing(member, call, keys::range),
+        "KV/Put" => unary(member, call, keys::put),
+        "KV/DeleteRange" => unary(member, call, keys::delete),
+        "KV/Txn" => listing(member, call, keys::txn),
+        "KV/Compact" => unary(member, call, keys::compaction),
+        "Watch/Watch" => ready(watch_call(member, call, needs)).boxed(),
+        "Lease/LeaseGrant" => unary(member, call, leases::grant),
+        "Lease/LeaseRevoke" => unary(member, call, leases::revoke),
         "Lease/LeaseKeepAlive" => {
             let renew = move |member, requests| leases::keep_alive(member, requests, needs);
-            streaming(member, call, renew).await
+            streaming(member, call, renew)
         }
-        "Lease/LeaseTimeToLive" => unary(member, call, leases::time_to_live).await,
-        "Lease/LeaseLeases" => unary(member, call, leases::list).await,
-        "Cluster/MemberList" => unary(member, call, members::list).await,
-        "Cluster/MemberAdd" => unary(member, call, members::add).await,
-        "Cluster/MemberRemove" => unary(member, call, members::remove).await,
-        "Cluster/MemberUpdate" => unary(member, call, members::update).await,
-        "Cluster/MemberPromote" => unary(member, call, members::promote).await,
-        "Maintenance/Snapshot" => streaming(member, call, snapshot::save).await,
-        "Maintenance/Status" => unary(member, call, cluster::status).await,
-        "Maintenance/Alarm" => unary(member, call, alarms::alarm).await,
-        "Maintenance/HashKV" => unary(member, call, cluster::hash_kv).await,
-        "Maintenance/Hash" => unary(member, call, cluster::hash).await,
-        "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader).await,
-        _ => services::route(member, call, needs).await,
+        "Lease/LeaseTimeToLive" => unary(member, call, leases::time_to_live),
+        "Lease/LeaseLeases" => unary(member, call, leases::list),
+        "Cluster/MemberList" => unary(member, call, members::list),
+        "Cluster/MemberAdd" => unary(member, call, members::add),
+        "Cluster/MemberRemove" => unary(member, call, members::remove),
+        "Cluster/MemberUpdate" => unary(member, call, members::update),
+        "Cluster/MemberPromote" => unary(member, call, members::promote),
+        "Maintenance/Snapshot" => streaming(member, call, snapshot::save),
+        "Maintenance/Status" => unary(member, call, cluster::status),
+        "Maintenance/Alarm" => unary(member, call, alarms::alarm),
+        "Maintenance/HashKV" => unary(member, call, cluster::hash_kv),
+        "Maintenance/Hash" => unary(member, call, cluster::hash),
+        "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader),
+        _ => services::route(member, call, needs),
     }
 }
 
@@ -122,39 +128,54 @@ fn needs(headers: &HeaderMap) -> Needs {
     if needed { Needs::Leader } else { Needs::Nothing }
 }
 
-fn unknown(path: &str) -> Response<Body> {
-    let text = format!("{path} is not implemented by the consistent core");
-    Status::unimplemented(text).into_http()
+fn unknown(path: &str) -> Status {
+    Status::unimplemented(format!("{path} is not implemented by the consistent core"))
 }
 
 /// Handles a unary call.
-async fn unary<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Response<Body>
+fn unary<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Handling
 where
     A: Message + Default + 'static,
     B: Message + 'static,
-    F: Fn(Member, A) -> O + Send,
+    F: FnOnce(Member, A) -> O + Send + 'static,
     O: Future<Output = Result<B, Status>> + Send + 'static,
 {
-    let (mut grpc, call) = limits::guard::<A, B>(&member.options, call);
-    grpc.unary(Bound { member, answer }, call).await
+    respond(member, call, answer, |answer: B| encoder::whole(&answer))
 }
 
 /// Handles a unary call whose response may be large.
-fn listing<A, B, O>(
-    member: Member,
-    call: Request<Body>,
-    answer: fn(Member, A) -> O,
-) -> BoxFuture<'static, Response<Body>>
+fn listing<A, B, O>(member: Member, call: Request<Body>, answer: fn(Member, A) -> O) -> Handling
 where
     A: Message + Default + 'static,
     B: encoder::Listing,
     O: Future<Output = Result<B, Status>> + Send + 'static,
 {
+    respond(member, call, answer, encoder::unary)
+}
+
+fn respond<A, B, O>(
+    member: Member,
+    call: Request<Body>,
+    answer: impl FnOnce(Member, A) -> O + Send + 'static,
+    encode: fn(B) -> Response<Body>,
+) -> Handling
+where
+    A: Message + Default + 'static,
+    B: 'static,
+    O: Future<Output = Result<B, Status>> + Send + 'static,
+{
+    if call.headers().get("grpc-encoding").is_some_and(|name| name != "identity") {
+        return refused(Status::unimplemented("compressed requests are not supported"));
+    }
+
     let requests = limits::requests(&member.options, call);
-    services::only_request(requests)
-        .and_then(move |request| answer(member, request))
-        .map_ok_or_else(Status::into_http, encoder::unary)
-        .boxed()
+    Box::pin(async move {
+        let request = match services::only_request(requests).await {
+            Ok(request) => request,
+            Err(status) => return status.into_http(),
+        };
+        answer(member, request).await.map_or_else(Status::into_http, encode)
+    })
 }
 
 fn watch_call(member: Member, call: Request<Body>, needs: Needs) -> Response<Body> {
@@ -164,15 +185,15 @@ fn watch_call(member: Member, call: Request<Body>, needs: Needs) -> Response<Bod
 }
 
 /// Handles a bidirectional streaming call. It ends when the member begins to stop.
-async fn streaming<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Response<Body>
+fn streaming<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Handling
 where
     A: Message + Default + 'static,
     B: Message + 'static,
-    F: Fn(Member, Streaming<A>) -> O + Send,
+    F: Fn(Member, Streaming<A>) -> O + Send + 'static,
     O: Future<Output = Result<BoxStream<'static, Result<B, Status>>, Status>> + Send + 'static,
 {
     let (mut grpc, call) = limits::guard::<A, B>(&member.options, call);
-    grpc.streaming(Bound { member, answer }, call).await
+    Box::pin(async move { grpc.streaming(Bound { member, answer }, call).await })
 }
 
 /// A handler and the member that it runs on, as a tonic service.
@@ -182,20 +203,6 @@ struct Bound<F> {
 }
 
 type Answered<B> = BoxFuture<'static, Result<tonic::Response<B>, Status>>;
-
-impl<A, B, F, O> UnaryService<A> for Bound<F>
-where
-    F: Fn(Member, A) -> O,
-    O: Future<Output = Result<B, Status>> + Send + 'static,
-{
-    type Response = B;
-    type Future = Answered<B>;
-
-    fn call(&mut self, request: tonic::Request<A>) -> Answered<B> {
-        let answer = (self.answer)(self.member.clone(), request.into_inner());
-        async { answer.await.map(tonic::Response::new) }.boxed()
-    }
-}
 
 impl<A, B, F, O> StreamingService<A> for Bound<F>
 where

@@ -1,13 +1,13 @@
 //! Routes the auxiliary services: locks, elections, health, authentication and defragmentation.
 
 use etcd_api::messages::ResponseHeader;
-use http::{Request, Response};
+use http::Request;
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
 use crate::api::watch::Needs;
-use crate::api::{auth, election, health, lock, streaming, unary, unknown};
+use crate::api::{Handling, auth, election, health, lock, refused, streaming, unary, unknown};
 use crate::member::{Member, upkeep};
 
 /// Any response that has only a header.
@@ -17,33 +17,32 @@ pub(super) struct HeaderOnly {
     pub(super) header: Option<ResponseHeader>,
 }
 
-pub(super) async fn route(member: Member, call: Request<Body>, needs: Needs) -> Response<Body> {
-    let path = call.uri().path().to_owned();
-    match path.as_str() {
+pub(super) fn route(member: Member, call: Request<Body>, needs: Needs) -> Handling {
+    match call.uri().path() {
         "/v3lockpb.Lock/Lock" => {
-            unary(member, call, move |member, request| lock::lock(member, request, needs)).await
+            unary(member, call, move |member, request| lock::lock(member, request, needs))
         }
-        "/v3lockpb.Lock/Unlock" => unary(member, call, lock::unlock).await,
+        "/v3lockpb.Lock/Unlock" => unary(member, call, lock::unlock),
         "/v3electionpb.Election/Campaign" => {
             let campaign = move |member, request| election::campaign(member, request, needs);
-            unary(member, call, campaign).await
+            unary(member, call, campaign)
         }
-        "/v3electionpb.Election/Proclaim" => unary(member, call, election::proclaim).await,
-        "/v3electionpb.Election/Leader" => unary(member, call, election::leader).await,
+        "/v3electionpb.Election/Proclaim" => unary(member, call, election::proclaim),
+        "/v3electionpb.Election/Leader" => unary(member, call, election::leader),
         "/v3electionpb.Election/Observe" => {
             let observe = move |member, requests| election::observe(member, requests, needs);
-            streaming(member, call, observe).await
+            streaming(member, call, observe)
         }
-        "/v3electionpb.Election/Resign" => unary(member, call, election::resign).await,
-        "/grpc.health.v1.Health/Check" => unary(member, call, health::check).await,
-        "/grpc.health.v1.Health/Watch" => streaming(member, call, health::watch).await,
-        "/etcdserverpb.Auth/AuthStatus" => unary(member, call, auth::status).await,
-        "/etcdserverpb.Maintenance/Defragment" => unary(member, call, defragment).await,
+        "/v3electionpb.Election/Resign" => unary(member, call, election::resign),
+        "/grpc.health.v1.Health/Check" => unary(member, call, health::check),
+        "/grpc.health.v1.Health/Watch" => streaming(member, call, health::watch),
+        "/etcdserverpb.Auth/AuthStatus" => unary(member, call, auth::status),
+        "/etcdserverpb.Maintenance/Defragment" => unary(member, call, defragment),
         // Authentication is disabled, and there are no users or roles.
         "/etcdserverpb.Auth/AuthDisable"
         | "/etcdserverpb.Auth/UserList"
-        | "/etcdserverpb.Auth/RoleList" => unary(member, call, nothing_to_do).await,
-        _ => auth::refusal(&path).map_or_else(|| unknown(&path), Status::into_http),
+        | "/etcdserverpb.Auth/RoleList" => unary(member, call, nothing_to_do),
+        path => refused(auth::refusal(path).unwrap_or_else(|| unknown(path))),
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod tls;
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -128,25 +129,25 @@ async fn serve(
     }
 }
 
-async fn answer(
+fn answer(
     member: Member,
     call: Request<Body>,
     scope: Scope,
     security: Security,
-) -> Response<Body> {
+) -> impl Future<Output = Response<Body>> {
     if matches!(scope, Scope::Clients | Scope::Grpc) && is_grpc(&call) {
         // A page can reach gRPC by DNS rebinding, but only over HTTP/1: browsers use HTTP/2 only
         // with TLS. Proxies for gRPC-Web use HTTP/2, and forward the `Origin` header.
         if call.version() != Version::HTTP_2
             && let Err(status) = gateway::refuse_web_page(&call)
         {
-            return status.into_http();
+            return ready(status.into_http()).boxed().right_future();
         }
-        return api::answer(member, call).await;
+        return api::answer(member, call).left_future();
     }
 
     // Boxing keeps the future of a gRPC call small.
-    answer_http(member, call, scope, security).boxed().await
+    answer_http(member, call, scope, security).boxed().right_future()
 }
 
 async fn answer_http(

@@ -19,7 +19,7 @@ use super::view::View;
 use super::watchers::{self, TableSet};
 use crate::equal_states::skips::Plan;
 use crate::tables::storage::rows::{
-    Change, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals,
+    Change, Head, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals,
 };
 use crate::tables::storage::state::State;
 
@@ -51,6 +51,8 @@ pub struct Transaction {
     pub(crate) must_be_stored: bool,
     /// The key at which a move is blocked.
     pub(crate) collision: Option<Arc<Collision>>,
+    /// The row that a migration visits, until it is written. It saves the lookups of that key.
+    pub(crate) visited: Option<(Bytes, Row)>,
 }
 
 /// What one write replaced.
@@ -114,6 +116,7 @@ impl Transaction {
             plan: None,
             must_be_stored: false,
             collision: None,
+            visited: None,
         }
     }
 
@@ -288,15 +291,18 @@ impl Transaction {
         change: Change,
         sample: Option<u32>,
     ) {
+        let known = self.visited.take_if(|(visited, _)| *visited == key).map(|(_, row)| row);
         let table = &self.schema.tables[position];
         let name = table.name;
         if table.is_moved || !table.indexes.is_empty() {
-            let old = self.or_unwind(self.state.row(&key));
+            let old = known.or_else(|| self.or_unwind(self.state.row(&key)));
             let rows = [old.as_ref(), change.as_ref()];
             // The row goes first, so that its sample key is undone if a later write is refused.
-            self.put(name, key.clone(), change.clone(), sample);
+            self.replace(name, key.clone(), rows[0].map(Row::head), change.clone(), sample);
             self.update_indexes(position, &key, rows);
             self.repeat_in_new_table(position, &key, rows[0], rows[1]);
+        } else if let Some(old) = known {
+            self.replace(name, key, Some(old.head()), change, sample);
         } else {
             self.put(name, key, change, sample);
         }
@@ -311,8 +317,21 @@ impl Transaction {
         change: Change,
         sample: Option<u32>,
     ) -> bool {
-        let [removed, added] =
-            [self.or_unwind(self.state.head(&key)), change.as_ref().map(Row::head)]
+        let old = self.or_unwind(self.state.head(&key));
+        self.replace(table, key, old, change, sample);
+        old.is_some()
+    }
+
+    /// Like [`Transaction::put`], for a key that now has the content `old`.
+    fn replace(
+        &mut self,
+        table: &'static str,
+        key: Bytes,
+        old: Option<Head>,
+        change: Change,
+        sample: Option<u32>,
+    ) {
+        let [removed, added] = [old, change.as_ref().map(Row::head)]
                 .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
         let current = self.totals(table, &key);
         let totals = core::mem::replace(current, current.minus(removed).plus(added));
@@ -324,7 +343,6 @@ impl Transaction {
             let spilled = spill(&mut self.view.state);
             self.or_unwind(spilled);
         }
-        removed.rows > 0
     }
 
     fn roll_back(&mut self, start: usize) {

@@ -37,7 +37,8 @@ pub(crate) fn hash(view: &View, is_wanted: impl Fn() -> bool) -> Option<u64> {
     let mut progress = Progress { cursor, ..Progress::default() };
     while is_wanted() {
         let mut tx = scratch(view);
-        let keys = tx.next_keys(&view.schema.tables[declared.source], &progress, CHUNK_ROWS);
+        let rows = tx.next_rows(&view.schema.tables[declared.source], &progress, CHUNK_ROWS);
+        let keys: Vec<_> = rows.into_iter().map(|(key, _)| key).collect();
         let Some(last) = keys.last() else { return Some(digest.finish()) };
         progress.cursor = Some(last[PREFIX_BYTES..].to_vec());
 

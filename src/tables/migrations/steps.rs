@@ -20,6 +20,11 @@ use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{PREFIX_BYTES, Row};
 
 pub(crate) const STEP_ROWS_MAX: u16 = 1000;
+/// A step keeps the values up to this length from the scan for its keys. It looks the others up.
+const KEPT_VALUE_BYTES_MAX: usize = 1024;
+
+/// The keys of a step, each with its row before the step if that is short.
+type Scanned = Vec<(Bytes, Option<Row>)>;
 
 impl Transaction {
     /// Raises these tables to `level`, and runs its migrations to their end, in a unit test.
@@ -82,14 +87,15 @@ impl Transaction {
         let phase = progress.phase;
         let table =
             declared.target.filter(|_| phase == Phase::Resetting).unwrap_or(declared.source);
-        let keys = self.next_keys(&self.schema.tables[table], progress, rows);
-        let is_last = keys.len() < rows.into();
+        let scanned = self.next_rows(&self.schema.tables[table], progress, rows);
+        let is_last = scanned.len() < rows.into();
 
         match phase {
-            Phase::Visiting => self.visit_all(declared, progress, keys, is_last)?,
-            Phase::Verifying => self.verify_all(declared, progress, keys)?,
+            Phase::Visiting => self.visit_all(declared, progress, scanned, is_last)?,
+            Phase::Verifying => self.verify_all(declared, progress, scanned)?,
             Phase::Resetting | Phase::Clearing | Phase::Ended => {
-                for key in keys {
+                for (key, row) in scanned {
+                    self.visited = row.map(|row| (key.clone(), row));
                     self.write(table, key, None, None);
                 }
             }
@@ -117,15 +123,15 @@ impl Transaction {
         &mut self,
         declared: DeclaredMigration,
         progress: &mut Progress,
-        keys: Vec<Bytes>,
+        scanned: Scanned,
         is_last: bool,
     ) -> Result<(), Obstacle> {
         let migration = declared.migration.name();
-        self.view.step =
-            Some(Box::new(Step { migration, keys: keys.clone(), current: 0, is_last }));
+        let keys = scanned.iter().map(|(key, _)| key.clone()).collect();
+        self.view.step = Some(Box::new(Step { migration, keys, current: 0, is_last }));
 
-        let outcome = keys.into_iter().try_for_each(|key| {
-            self.pass(declared, progress, key, Self::visit)?;
+        let outcome = scanned.into_iter().try_for_each(|row| {
+            self.pass(declared, progress, row, Self::visit)?;
             progress.visited += 1;
             if let Some(step) = &mut self.view.step {
                 step.current += 1;
@@ -140,10 +146,10 @@ impl Transaction {
         &mut self,
         declared: DeclaredMigration,
         progress: &mut Progress,
-        keys: Vec<Bytes>,
+        scanned: Scanned,
     ) -> Result<(), Obstacle> {
-        keys.into_iter().try_for_each(|key| {
-            self.pass(declared, progress, key, |tx, declared, key| tx.verify(declared, key))
+        scanned.into_iter().try_for_each(|row| {
+            self.pass(declared, progress, row, |tx, declared, key| tx.verify(declared, key))
         })
     }
 
@@ -152,14 +158,21 @@ impl Transaction {
         &mut self,
         declared: DeclaredMigration,
         progress: &mut Progress,
-        key: Bytes,
+        (key, row): (Bytes, Option<Row>),
         work: fn(&mut Self, DeclaredMigration, &[u8]),
     ) -> Result<(), Obstacle> {
+        // The visit of an earlier row may have changed this one, in the transaction's own layer.
+        let own = self.state.layers.last().expect("a transaction has its own layer");
+        let row = row.filter(|_| !own.changes().contains_key(&key));
+        self.visited = row.map(|row| (key.clone(), row));
+
         let command = |tx: &mut Self| {
             work(tx, declared, &key);
             Ok::<_, ()>(())
         };
-        if let Err(why) = self.run_command(command) {
+        let outcome = self.run_command(command);
+        self.visited = None;
+        if let Err(why) = outcome {
             let name = declared.migration.name();
             let table = &self.schema.tables[declared.source];
             let row = table.show_key(&key);
@@ -173,7 +186,7 @@ impl Transaction {
 
     /// Refuses a row that the new table does not hold as the function now converts it.
     fn verify(&self, declared: DeclaredMigration, key: &[u8]) {
-        let row = self.or_unwind(self.state.row(key));
+        let row = self.visited_row(key);
         let Some(new) = row.and_then(|row| self.convert(declared, key, &row)) else { return };
         if self.or_unwind(self.state.head(&new.key)).is_none_or(|head| head.hash != new.row.hash) {
             let why = "the function has given two results, so the move begins again; it must depend only on its row";
@@ -181,20 +194,29 @@ impl Transaction {
         }
     }
 
-    pub(crate) fn next_keys(&self, table: &Declared, progress: &Progress, rows: u16) -> Vec<Bytes> {
+    pub(crate) fn next_rows(&self, table: &Declared, progress: &Progress, rows: u16) -> Scanned {
         let (mut start, end) = table.bounds();
         if let Some(cursor) = &progress.cursor {
             start = Bound::Excluded([&table.prefix, &cursor[..]].concat().into());
         }
 
         let mut scan = self.state.scan((start, end));
-        let keys = core::iter::from_fn(|| self.or_unwind(scan.next_key(End::Front)));
-        keys.take(rows.into()).collect()
+        let next = || {
+            let (key, source) = self.or_unwind(scan.advance(End::Front))?;
+            let is_kept = source.head().len <= KEPT_VALUE_BYTES_MAX;
+            Some((key.to_shared(), is_kept.then(|| self.or_unwind(source.row(key.bytes())))))
+        };
+        core::iter::from_fn(next).take(rows.into()).collect()
+    }
+
+    fn visited_row(&self, key: &[u8]) -> Option<Row> {
+        let known = self.visited.as_ref().filter(|(visited, _)| visited[..] == *key);
+        known.map(|(_, row)| row.clone()).or_else(|| self.or_unwind(self.state.row(key)))
     }
 
     pub(crate) fn visit(&mut self, declared: DeclaredMigration, key: &[u8]) {
         // The visit of an earlier row may have removed this one.
-        let Some(row) = self.or_unwind(self.state.row(key)) else { return };
+        let Some(row) = self.visited_row(key) else { return };
         if declared.target.is_some() {
             return self.insert_converted(declared, key, &row);
         }

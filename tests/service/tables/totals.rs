@@ -92,3 +92,44 @@ fn rows_that_the_migration_adds_count_once_and_an_ended_one_needs_no_listing() {
     assert_eq!(tx.get(TOTAL, &()), Some(2 * WITH_FEE + 2));
     assert!(tx.has_passed(SUM, TOTAL, &()));
 }
+
+/// Rewrites each sale twice, and adds it to the next. One of at least 5 removes the next instead.
+const CARRY: &dyn Migration = &ForEachRow::new("carry", 1, SALES, |tx, id, amount| {
+    tx.insert(SALES, &id, &0);
+    tx.insert(SALES, &id, &(10 * amount));
+    if let Some(next) = tx.remove(SALES, &(id + 1)).filter(|_| amount < 5) {
+        tx.insert(SALES, &(id + 1), &(next + amount));
+    }
+});
+
+struct Carried;
+
+impl TableApp for Carried {
+    type Command = (u64, u64);
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&SALES];
+    const MIGRATIONS: &[&dyn Migration] = &[CARRY];
+    const LEVEL: u32 = 1;
+
+    fn apply(tx: &mut Transaction, _: &Context, (id, amount): (u64, u64)) -> Result<(), ()> {
+        tx.insert(SALES, &id, &amount);
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn visit_sees_the_writes_of_earlier_visits_in_its_step() {
+    let dir = tempdir().unwrap();
+    let mut tables = Tables::<Carried>::open(&StateDir::unmanaged(dir.path())).unwrap();
+    apply(&mut tables, (1..=5).map(|id| (id, 2)).collect()).await;
+    tables.raised(1);
+    step(&mut tables, 8).await;
+
+    let mut expected = Transaction::new::<Carried>();
+    for (id, amount) in [(1_u64, 20), (2, 40), (3, 60), (5, 20)] {
+        expected.insert(SALES, &id, &amount);
+    }
+    assert!(tables.view().range(SALES, ..).eq(expected.range(SALES, ..)));
+    assert_eq!(tables.view().digest(&[&SALES]), expected.digest(&[&SALES]));
+}

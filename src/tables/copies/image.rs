@@ -18,7 +18,7 @@ use crate::tables::replica::store::Store;
 use crate::tables::storage::database::Database;
 use crate::tables::storage::file::damaged;
 use crate::tables::storage::open_copy::OpenCopy;
-use crate::tables::storage::rows::{PREFIX_BYTES, ROW, Row, Summary, Totals};
+use crate::tables::storage::rows::{Head, PREFIX_BYTES, ROW, Row, Summary, Totals};
 use crate::types::machine::SnapshotStream;
 
 /// The magic and version 1.
@@ -27,12 +27,12 @@ pub(crate) const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
 const RECORD_HEAD_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 256 << 10;
 
-fn put_record(out: &mut Vec<u8>, key: &[u8], row: &Row) {
+fn put_record(out: &mut Vec<u8>, key: &[u8], value: &[u8], hash: u64) {
     out.put_u32_le(key.len() as u32);
-    out.put_u32_le(row.value.len() as u32);
-    out.put_u64_le(row.hash);
+    out.put_u32_le(value.len() as u32);
+    out.put_u64_le(hash);
     out.extend_from_slice(key);
-    out.extend_from_slice(&row.value);
+    out.extend_from_slice(value);
 }
 
 /// Removes the first record, if all of it is there.
@@ -73,18 +73,19 @@ struct Exporter {
 
 impl Exporter {
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
-        let mut chunk = Vec::new();
+        // The last row usually fits too.
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
         if !core::mem::replace(&mut self.has_begun, true) {
             let summary = postcard::to_stdvec(&*self.summary).map_err(io::Error::other)?;
             chunk.extend_from_slice(FORMAT);
-            put_record(&mut chunk, &[], &Row { value: summary.into(), hash: 0 });
+            put_record(&mut chunk, &[], &summary, 0);
         }
 
         let mut has_more = true;
         while has_more && chunk.len() < CHUNK_BYTES {
-            has_more = self.copy.read(&mut |key, row| {
-                put_record(&mut chunk, key, row);
-                self.totals = self.totals.plus(Totals::of(key, row.head()));
+            has_more = self.copy.read(&mut |key, value, hash| {
+                put_record(&mut chunk, key, value, hash);
+                self.totals = self.totals.plus(Totals::of(key, Head { hash, len: value.len() }));
                 chunk.len() < CHUNK_BYTES
             })?;
         }

@@ -24,7 +24,7 @@ use crate::tables::indexes::outlook;
 use crate::tables::replica::store::Store;
 use crate::tables::storage::database::{Database, file_bytes};
 use crate::tables::storage::open_copy::OpenCopy;
-use crate::tables::storage::rows::{IndexSummary, Layer, PREFIX_BYTES, Summary};
+use crate::tables::storage::rows::{IndexSummary, Layer, PREFIX_BYTES, Row, Summary};
 use crate::tables::storage::state::State;
 use crate::types::machine::migrations::{OnProgress, TrialReport};
 
@@ -77,8 +77,9 @@ impl Trial {
     /// Returns whether any rows may be left.
     fn copy_some(&mut self, copy: &OpenCopy) -> io::Result<bool> {
         let mut rows = Layer::default();
-        let has_more = copy.read(&mut |key, row| {
-            rows.replace(Bytes::copy_from_slice(key), Some(Some(row.clone())));
+        let has_more = copy.read(&mut |key, value, hash| {
+            let row = Row { value: Bytes::copy_from_slice(value), hash };
+            rows.replace(Bytes::copy_from_slice(key), Some(Some(row)));
             rows.weight() <= self.buffer_bytes
         })?;
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::database::{End, Reader};
-use super::rows::{self, Change, ROW, Row};
+use super::rows::{self, Change, ROW};
 use super::saved::SavedRows;
 use super::state::State;
 use crate::service::StateDir;
@@ -29,6 +29,9 @@ const STEP_KEYS_MAX: usize = 4096;
 const SAVED_KEYS_BYTES_MAX: usize = 16 << 20;
 const KEY_OVERHEAD: usize = 48;
 
+/// Takes a row's key, value and hash.
+type Visit<'a> = dyn FnMut(&[u8], &[u8], u64) -> bool + 'a;
+
 pub(crate) struct OpenCopy(Mutex<io::Result<Progress>>);
 
 struct Progress {
@@ -36,7 +39,7 @@ struct Progress {
     /// The copied state's layers, over the latest commit.
     state: State,
     /// The last key that was passed.
-    position: Option<Bytes>,
+    position: Option<Vec<u8>>,
     saved: SavedRows,
     saved_keys: SavedKeys,
 }
@@ -90,7 +93,7 @@ impl OpenCopy {
 
     /// Passes the next rows to `visit` for as long as it returns true, or for a limited number of
     /// keys. Returns whether any may be left. Blocks on the disk.
-    pub(crate) fn read(&self, visit: &mut dyn FnMut(&[u8], &Row) -> bool) -> io::Result<bool> {
+    pub(crate) fn read(&self, visit: &mut Visit<'_>) -> io::Result<bool> {
         match &mut *self.0.lock() {
             Ok(progress) => progress.read(visit),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -102,7 +105,7 @@ impl Progress {
     fn follow(&mut self, changes: &[(Bytes, Change)], written: &Arc<Reader>) -> io::Result<()> {
         let is_needed = |key: &&Bytes| {
             key[0] == ROW
-                && self.position.as_ref().is_none_or(|position| *key > position)
+                && self.position.as_ref().is_none_or(|position| key[..] > position[..])
                 && self.state.change(key).is_none()
                 && self.saved_keys.insert(key)
         };
@@ -117,22 +120,29 @@ impl Progress {
         Ok(())
     }
 
-    fn read(&mut self, visit: &mut dyn FnMut(&[u8], &Row) -> bool) -> io::Result<bool> {
-        let mut scan = self.state.scan(rows::after(self.position.clone())).without_new_gaps();
-        let mut next_stored = || reported(&self.dir, &self.state, scan.next(End::Front));
+    fn read(&mut self, visit: &mut Visit<'_>) -> io::Result<bool> {
+        let start = self.position.as_deref().map(Bytes::copy_from_slice);
+        let mut scan = self.state.scan(rows::after(start)).without_new_gaps();
+        let mut next_stored = || reported(&self.dir, &self.state, scan.advance(End::Front));
 
         let mut stored = next_stored()?;
         for _ in 0..STEP_KEYS_MAX {
-            let limit = stored.as_ref().map(|(key, _)| key);
-            let (key, change) = match (self.saved.take_first(limit)?, &stored) {
-                (Some(saved), _) => saved,
-                (None, Some((key, row))) => (key.clone(), Some(row.clone())),
+            let limit = stored.as_ref().map(|(key, _)| key.bytes());
+            let saved = self.saved.take_first(limit)?;
+            let (key, wants_more) = match (&saved, &stored) {
+                (Some((key, change)), _) => {
+                    (&key[..], change.as_ref().is_none_or(|row| visit(key, &row.value, row.hash)))
+                }
+                (None, Some((key, source))) => {
+                    let key = key.bytes();
+                    let value = reported(&self.dir, &self.state, source.value(key))?;
+                    (key, visit(key, &value, source.head().hash))
+                }
                 (None, None) => return Ok(false),
             };
 
-            let wants_more = change.is_none_or(|row| visit(&key, &row));
-            let has_passed_stored = stored.as_ref().is_some_and(|(other, _)| *other == key);
-            self.position = Some(key);
+            let has_passed_stored = limit == Some(key);
+            key.clone_into(self.position.get_or_insert_default());
             if !wants_more {
                 break;
             }

@@ -126,10 +126,10 @@ impl SavedRows {
     /// Removes the first key unless it is after `limit`, and returns its earliest content.
     pub(crate) fn take_first(
         &mut self,
-        limit: Option<&Bytes>,
+        limit: Option<&[u8]>,
     ) -> io::Result<Option<(Bytes, Change)>> {
         let first = self.runs.peek().map(|run| run.0.next_key.clone());
-        let Some(key) = first.filter(|key| limit.is_none_or(|limit| key <= limit)) else {
+        let Some(key) = first.filter(|key| limit.is_none_or(|limit| key[..] <= *limit)) else {
             return Ok(None);
         };
 

@@ -134,16 +134,16 @@ impl History {
                 ));
             }
             for (_, copy, rows) in &mut readers {
-                copy.read(&mut |key, row| {
-                    rows.insert(key.to_vec().into(), row.value.clone()).is_some()
+                copy.read(&mut |key, value, _| {
+                    rows.insert(key.to_vec().into(), value.to_vec().into()).is_some()
                 })?;
             }
         }
 
         for (view, copy, mut rows) in readers {
             self.check(&view)?;
-            while copy.read(&mut |key, row| {
-                rows.insert(key.to_vec().into(), row.value.clone()).is_none()
+            while copy.read(&mut |key, value, _| {
+                rows.insert(key.to_vec().into(), value.to_vec().into()).is_none()
             })? {}
             assert!(rows == self.0[view.slot.number() as usize], "a copy differs");
         }

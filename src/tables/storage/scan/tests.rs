@@ -181,7 +181,7 @@ fn run(seed: u64) {
 
         let (copy, expected) = copy.unwrap();
         let mut copied = Model::new();
-        while copy.read(&mut |key, _| copied.insert(Bytes::copy_from_slice(key))).unwrap() {}
+        while copy.read(&mut |key, _, _| copied.insert(Bytes::copy_from_slice(key))).unwrap() {}
         assert!(copied == expected, "seed {seed}: the copy differs");
     });
 }
@@ -221,7 +221,7 @@ fn copy_leaves_no_gap_over_rows_that_a_later_flush_has_removed() {
 
         write(buffer, 20..21, false);
         buffer.sync(buffer.state().slot).unwrap();
-        while copy.read(&mut |_, _| true).unwrap() {}
+        while copy.read(&mut |_, _, _| true).unwrap() {}
         assert_eq!(view.scan(after(None)).next_key(End::Front).unwrap(), Some(key(20)));
     });
 }

@@ -139,7 +139,8 @@ impl<A: TableApp> Tables<A> {
     fn query_beside(&self) -> AnswerQueries<Read<View>, Answer> {
         let batch = self.new_batch();
         Box::new(|reads, mut callers| {
-            async move { batch.answer(reads, &mut *callers).await }.boxed()
+            let batch = batch.begin(reads);
+            async move { batch.answer(&mut *callers).await }.boxed()
         })
     }
 

@@ -39,7 +39,10 @@ const SLOW_READS_MAX: usize = 128;
 const RUNNING_SCANS_MAX: usize = 16;
 /// How often a batch with quick readers sends its answers so far, and adds readers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// How often it looks for callers that have timed out or gone.
+/// While this many places are free, a lone read holds up no other, and is first checked at a sweep.
+/// A timer that is due earlier than the runtime's others wakes a worker, which costs more than a lookup.
+const AMPLE_PLACES: usize = QUICK_READS_MAX / 4 * 3;
+/// How often a batch looks for callers that have timed out or gone.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(25);
 
 type Outcome = Result<Answer, QueryFailure>;
@@ -94,31 +97,41 @@ pub(crate) struct ReadBatch {
     readers: Readers,
     work: Arc<Work>,
     running: Vec<Observed>,
+    /// The time until its task first looks at the readers.
+    first_check: Duration,
 }
 
 impl ReadBatch {
     pub(crate) fn new(readers: Readers, view: View, queries: QueryHandler<View>) -> Self {
         let work = Work { view, queries, lists: Mutex::default(), reader_ended: Notify::new() };
-        Self { readers, work: Arc::new(work), running: Vec::new() }
+        Self { readers, work: Arc::new(work), running: Vec::new(), first_check: SWEEP_INTERVAL }
     }
 
     pub(crate) async fn answer_one(self, read: Read<View>) -> Outcome {
         let mut outcome = None;
-        self.answer(vec![read], &mut outcome).await;
+        self.begin(vec![read]).answer(&mut outcome).await;
         outcome.unwrap_or(Err(QueryFailure::Stopped))
     }
 
-    pub(crate) async fn answer(
-        mut self,
-        reads: Vec<Read<View>>,
-        callers: &mut dyn QueryCallers<Answer>,
-    ) {
+    /// Starts a reader if a place is free. Its thread then wakes while the batch's task is spawned.
+    pub(crate) fn begin(mut self, reads: Vec<Read<View>>) -> Self {
+        let is_lone = reads.len() == 1;
         let unsent = Vec::with_capacity(reads.len());
         *self.work.lists() = Lists { unbegun: reads.into_iter().enumerate().collect(), unsent };
 
-        let mut place = pin!(Fuse::terminated());
-        let mut check = pin!(sleep(SWEEP_INTERVAL));
+        if let Ok(place) = Arc::clone(&self.readers.quick).try_acquire_owned() {
+            self.start_reader(place);
+            if !is_lone || self.readers.quick.available_permits() < AMPLE_PLACES {
+                self.first_check = CHECK_INTERVAL;
+            }
+        }
+        self
+    }
+
+    pub(crate) async fn answer(mut self, callers: &mut dyn QueryCallers<Answer>) {
         let mut swept_at = Instant::now();
+        let mut place = pin!(Fuse::terminated());
+        let mut check = pin!(sleep(self.first_check));
         let mut disk = StallWatch::default();
         let mut further_readers = 0_usize;
         while !callers.is_empty() {

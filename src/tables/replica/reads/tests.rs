@@ -41,7 +41,7 @@ impl Asked {
 
         let asked = Self { count: reads.len(), ..Self::default() };
         let mut callers = asked.clone();
-        tokio::spawn(async move { batch.answer(reads, &mut callers).await });
+        tokio::spawn(async move { batch.begin(reads).answer(&mut callers).await });
         asked
     }
 
@@ -105,6 +105,22 @@ async fn lookups_pass_blocked_reads_of_their_own_batch_and_of_earlier_ones() {
     drop(open);
     until(|| first.is_empty() && readers.slow.available_permits() == SLOW_READS_MAX).await;
     assert_eq!(first.answers()[&1], Some(1));
+}
+
+#[tokio::test]
+async fn lone_read_that_blocks_gives_up_its_place_for_quick_reads() {
+    let (open, opened) = std::sync::mpsc::channel::<()>();
+    let opened = Mutex::new(opened);
+    let blocked = Read::new(move |_: &View| u64::from(opened.lock().recv().is_err()));
+    let readers = Readers::new();
+    let asked = Asked::start(&readers, vec![blocked]);
+
+    until(|| readers.slow.available_permits() == SLOW_READS_MAX - 1).await;
+    assert_eq!(readers.quick.available_permits(), QUICK_READS_MAX);
+
+    drop(open);
+    until(|| asked.is_empty()).await;
+    assert_eq!(asked.answers()[&0], Some(1));
 }
 
 #[tokio::test]

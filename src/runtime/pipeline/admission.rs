@@ -47,13 +47,11 @@ pub(crate) struct Load {
     pub(crate) bytes: u32,
 }
 
+/// A count that every request writes. It has cache lines of its own, because every request also reads
+/// the fields around it.
 #[derive(Debug, Default)]
-struct Account {
-    /// Requests admitted and not yet answered.
-    held: AtomicUsize,
-    /// Total bytes of commands that are no longer in flight.
-    completed_bytes: AtomicU64,
-}
+#[repr(align(128))]
+struct Total(AtomicUsize);
 
 #[derive(Debug)]
 struct Delay {
@@ -78,9 +76,12 @@ impl Delay {
 pub(crate) struct Admission {
     permits: usize,
     delay: OnceLock<Delay>,
-    held: AtomicUsize,
-    accounts: Vec<Account>,
-    /// The sum of the accounts' completed bytes.
+    held: Total,
+    /// By bucket, the requests that are admitted and not yet answered. Clients write these.
+    held_by: Vec<AtomicUsize>,
+    /// By bucket, the total bytes of commands that are no longer in flight. The driver reads these.
+    completed_by: Vec<AtomicU64>,
+    /// The sum of `completed_by`.
     completed_bytes: AtomicU64,
     is_awaited: AtomicBool,
 }
@@ -88,12 +89,12 @@ pub(crate) struct Admission {
 impl Admission {
     /// Allows `permits` pending requests.
     pub(crate) fn new(permits: usize) -> Self {
-        let accounts = (0..BUCKETS).map(|_| Account::default()).collect();
         Self {
             permits,
             delay: OnceLock::new(),
-            held: AtomicUsize::new(0),
-            accounts,
+            held: Total::default(),
+            held_by: (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect(),
+            completed_by: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
             completed_bytes: AtomicU64::new(0),
             is_awaited: AtomicBool::new(false),
         }
@@ -116,8 +117,8 @@ impl Admission {
 
     /// Takes a permit, if the client's share allows it.
     pub(crate) fn admit(&self, bucket: ClientBucket) -> bool {
-        let held = self.held.fetch_add(1, Ordering::Relaxed);
-        let own = self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
+        let held = self.held.0.fetch_add(1, Ordering::Relaxed);
+        let own = self.held_by[bucket.index()].fetch_add(1, Ordering::Relaxed);
 
         let admitted = self.has_room(own, held);
         if !admitted {
@@ -130,38 +131,44 @@ impl Admission {
 
     /// Returns whether [`Admission::admit`] would refuse the client now.
     pub(crate) fn is_full(&self, bucket: ClientBucket) -> bool {
-        let own = self.accounts[bucket.index()].held.load(Ordering::Relaxed);
-        !self.has_room(own, self.held())
+        let held = self.held();
+        let own = || self.held_by[bucket.index()].load(Ordering::Relaxed);
+        // No client has more than all, so the client's own count matters only near the limit.
+        !self.has_room(held, held) && !self.has_room(own(), held)
     }
 
     /// Takes a permit for a retry, even above the limit, so that an admitted request is not refused
     /// halfway.
     pub(crate) fn admit_retry(&self, bucket: ClientBucket) {
-        self.held.fetch_add(1, Ordering::Relaxed);
-        self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
+        self.held.0.fetch_add(1, Ordering::Relaxed);
+        self.held_by[bucket.index()].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the permits of answered requests.
     pub(crate) fn release(&self, bucket: ClientBucket, count: usize) {
         self.put_back(bucket, count);
+        self.note_answered(count);
+    }
+
+    fn note_answered(&self, count: usize) {
         if let Some(delay) = self.delay.get() {
             delay.limit().on_answered(count, self.held(), || delay.clock.now());
         }
     }
 
     fn put_back(&self, bucket: ClientBucket, count: usize) {
-        self.held.fetch_sub(count, Ordering::Relaxed);
-        self.accounts[bucket.index()].held.fetch_sub(count, Ordering::Relaxed);
+        self.held.0.fetch_sub(count, Ordering::Relaxed);
+        self.held_by[bucket.index()].fetch_sub(count, Ordering::Relaxed);
     }
 
     /// Returns the number of permits held.
     pub(crate) fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        self.held.0.load(Ordering::Relaxed)
     }
 
     /// Counts in-flight bytes as completed.
     pub(crate) fn complete_bytes(&self, bucket: ClientBucket, bytes: u64) {
-        self.accounts[bucket.index()].completed_bytes.fetch_add(bytes, Ordering::SeqCst);
+        self.completed_by[bucket.index()].fetch_add(bytes, Ordering::SeqCst);
         self.completed_bytes.fetch_add(bytes, Ordering::SeqCst);
     }
 
@@ -172,7 +179,7 @@ impl Admission {
 
     /// Returns a bucket's total of completed bytes.
     pub(crate) fn completed_bytes(&self, bucket: usize) -> u64 {
-        self.accounts[bucket].completed_bytes.load(Ordering::SeqCst)
+        self.completed_by[bucket].load(Ordering::SeqCst)
     }
 
     /// Asks to be told of the next completion. The caller must check once more afterwards.
@@ -215,16 +222,36 @@ impl Tally {
 
     /// Applies the completions. Returns whether the driver was waiting for one.
     pub(crate) fn settle(&mut self, admission: &Admission) -> bool {
+        if !self.release(admission) {
+            return false;
+        }
+        admission.take_awaited()
+    }
+
+    /// Like [`Tally::settle`], but leaves a waiting driver to wait. Returns whether there were any.
+    pub(crate) fn release(&mut self, admission: &Admission) -> bool {
         if self.touched.is_empty() {
             return false;
         }
 
+        let mut all_count = 0;
+        let mut all_bytes = 0;
         for bucket in self.touched.drain(..) {
             let (count, bytes) = core::mem::take(&mut self.buckets[bucket.index()]);
-            admission.release(bucket, count as usize);
-            admission.complete_bytes(bucket, bytes);
+            admission.held_by[bucket.index()].fetch_sub(count as usize, Ordering::Relaxed);
+            if bytes > 0 {
+                admission.completed_by[bucket.index()].fetch_add(bytes, Ordering::SeqCst);
+            }
+            all_count += count as usize;
+            all_bytes += bytes;
         }
-        admission.take_awaited()
+
+        admission.held.0.fetch_sub(all_count, Ordering::Relaxed);
+        admission.note_answered(all_count);
+        if all_bytes > 0 {
+            admission.completed_bytes.fetch_add(all_bytes, Ordering::SeqCst);
+        }
+        true
     }
 
     /// Returns the number of completions not yet applied.

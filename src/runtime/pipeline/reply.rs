@@ -211,21 +211,17 @@ impl<T> Channel<T> {
         self.state.lock()
     }
 
-    fn complete(&self, outcome: Outcome<T>) {
+    /// Stores the outcome, and returns the receiver's waker.
+    fn complete(&self, outcome: Outcome<T>) -> Option<Waker> {
         let mut state = self.lock();
         state.outcome = Some(outcome);
-        let waker = state.waker.take();
-        drop(state);
-
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        state.waker.take()
     }
 }
 
 /// A [`Channel`] of any type.
 trait AnyChannel: Any + Send + Sync {
-    fn fail(&self, failed: Failed);
+    fn fail(&self, failed: Failed) -> Option<Waker>;
 
     fn span(&self) -> Option<&Span>;
 
@@ -233,8 +229,8 @@ trait AnyChannel: Any + Send + Sync {
 }
 
 impl<T: Send + 'static> AnyChannel for Channel<T> {
-    fn fail(&self, failed: Failed) {
-        self.complete(Err(failed));
+    fn fail(&self, failed: Failed) -> Option<Waker> {
+        self.complete(Err(failed))
     }
 
     fn span(&self) -> Option<&Span> {
@@ -252,16 +248,15 @@ pub(crate) struct ReplySender(Option<Arc<dyn AnyChannel>>);
 impl ReplySender {
     /// Sends the outcome, or drops it if the caller has stopped waiting.
     pub(crate) fn send<T: 'static>(mut self, outcome: Outcome<T>) {
-        let Some(channel) = self.take_open() else { return };
-        let channel: &dyn Any = &*channel;
-        let channel = channel.downcast_ref::<Channel<T>>();
-        channel.expect("a node's clients use its state machine's types").complete(outcome);
+        self.finish(|channel| {
+            let channel: &dyn Any = channel;
+            let channel = channel.downcast_ref::<Channel<T>>();
+            channel.expect("a node's clients use its state machine's types").complete(outcome)
+        });
     }
 
     fn fail(mut self, failed: Failed) {
-        if let Some(channel) = self.take_open() {
-            channel.fail(failed);
-        }
+        self.finish(|channel| channel.fail(failed));
     }
 
     fn is_closed(&self) -> bool {
@@ -269,18 +264,20 @@ impl ReplySender {
         self.0.as_ref().is_none_or(|channel| Arc::strong_count(channel) == 1)
     }
 
-    /// Takes the channel, and returns it if the caller still waits.
+    /// Takes the channel, and completes it if the caller still waits.
     #[inline]
-    fn take_open(&mut self) -> Option<Arc<dyn AnyChannel>> {
-        self.0.take().filter(|channel| Arc::strong_count(channel) > 1)
+    fn finish(&mut self, complete: impl FnOnce(&dyn AnyChannel) -> Option<Waker>) {
+        let open = self.0.take().filter(|channel| Arc::strong_count(channel) > 1);
+        // The reference ends before the wake-up, so the caller frees the channel and can reuse its memory.
+        if let Some(waker) = open.and_then(|channel| complete(&*channel)) {
+            waker.wake();
+        }
     }
 
     #[cold]
     fn abandon(&mut self) {
-        if let Some(channel) = self.take_open() {
-            // The node stopped while it held the request.
-            channel.fail(ClientError::Unknown(Uncertainty::Stopped).into());
-        }
+        // The node stopped while it held the request.
+        self.finish(|channel| channel.fail(ClientError::Unknown(Uncertainty::Stopped).into()));
     }
 }
 

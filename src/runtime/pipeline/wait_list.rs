@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use paxos_core::ids::{Slot, Time};
 
-use crate::runtime::pipeline::admission::Admission;
+use crate::runtime::pipeline::admission::{Admission, Tally};
 use crate::runtime::pipeline::reply::{Answers, AnyAnswers, Query, Waiter};
 use crate::runtime::pipeline::session::Numbering;
 use crate::runtime::pipeline::waiters::{Limit, Waiters, Waiting};
@@ -30,6 +30,8 @@ pub(crate) struct WaitList {
     running: Option<Waiting>,
     /// The answers that wait for [`WaitList::send_answers`]. `None` before the first.
     answers: Option<Box<dyn AnyAnswers>>,
+    /// Their admissions.
+    answered: Tally,
     admission: Arc<Admission>,
 }
 
@@ -40,6 +42,7 @@ impl WaitList {
             reads: BTreeMap::new(),
             running: None,
             answers: None,
+            answered: Tally::new(),
             admission,
         }
     }
@@ -93,13 +96,14 @@ impl WaitList {
         if let Some(Waiting { waiter, load, .. }) = self.running.take() {
             let Waiter::Query(query) = waiter else { unreachable!("only a query runs") };
             answers.push((Query::<Q, A>::downcast(query).reply_tx, answer));
-            self.admission.release(load.bucket, 1);
+            self.answered.add(load);
         }
         answers.len()
     }
 
     pub(crate) fn send_answers(&mut self) {
         if let Some(answers) = &mut self.answers {
+            self.answered.release(&self.admission);
             answers.send_all();
         }
     }

@@ -68,8 +68,10 @@ impl Requests {
                     env.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
                 RequestKind::Command(tag, payload) => {
-                    if tag.is_for_machine() {
-                        env.shared.has_taken_commands.store(true, Ordering::Relaxed);
+                    // Each store would take a cache line from the clients, which read the fields beside it.
+                    let has_taken = &env.shared.has_taken_commands;
+                    if tag.is_for_machine() && !has_taken.load(Ordering::Relaxed) {
+                        has_taken.store(true, Ordering::Relaxed);
                     }
                     self.queue.push(tag, payload, waiting, now);
                 }

@@ -18,10 +18,11 @@ use futures::TryFutureExt as _;
 use futures::future::{Either, ready};
 use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::low_level::node::raise::{check_migrations, target_level};
 use crate::low_level::node::retry::{Attempt, Next, RetryPayload};
+use crate::runtime::mailbox::RequestSender;
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
@@ -69,7 +70,7 @@ use crate::types::request::{Applied, Consistency, Delivery, SessionRequest};
 pub struct Client<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
-    requests: mpsc::UnboundedSender<Request>,
+    requests: RequestSender,
     /// `None` follows the node's request timeout.
     timeout: Option<Duration>,
     /// How long before a request's deadline its caller would rather try another node.
@@ -101,7 +102,7 @@ impl<M: StateMachine> Client<M> {
     pub(crate) fn new(
         shared: Arc<Shared>,
         codec: Arc<dyn CommandCodec<M::Command>>,
-        requests: mpsc::UnboundedSender<Request>,
+        requests: RequestSender,
     ) -> Self {
         let bucket = shared.next_bucket();
         Self { shared, codec, requests, timeout: None, time_elsewhere: Duration::ZERO, bucket }
@@ -622,7 +623,7 @@ impl<M: StateMachine> Client<M> {
 
         let patience = deadline.before(self.time_elsewhere);
         let request = Request { kind, deadline, patience, waiter, bucket: self.bucket };
-        self.requests.send(request).map_err(|_| stopped)
+        if self.requests.send(request) { Ok(()) } else { Err(stopped) }
     }
 }
 

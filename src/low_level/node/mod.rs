@@ -23,12 +23,11 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use crate::base::problem::Problems;
 use crate::low_level::node::control::{reconfigure, transfer};
-use crate::runtime::mailbox::Control;
-use crate::runtime::pipeline::queue::Request;
+use crate::runtime::mailbox::{Control, RequestSender};
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::snapshot::status::SnapshotInfo;
 use crate::runtime::status::{Changed, Leadership, NodeEventState, NodeStatus};
@@ -87,7 +86,7 @@ pub struct Node<M: StateMachine> {
     pub(crate) identity: NodeIdentity,
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
-    requests: mpsc::UnboundedSender<Request>,
+    requests: RequestSender,
 }
 
 impl<M: StateMachine> fmt::Debug for Node<M> {
@@ -106,7 +105,7 @@ impl<M: StateMachine> Node<M> {
         identity: NodeIdentity,
         shared: Arc<Shared>,
         codec: Arc<dyn CommandCodec<M::Command>>,
-        requests: mpsc::UnboundedSender<Request>,
+        requests: RequestSender,
     ) -> Self {
         Self { identity, shared, codec, requests }
     }

@@ -17,7 +17,9 @@ use crate::equal_states::audit::AuditFrame;
 use crate::runtime::driver::env::packet;
 use crate::runtime::driver::links::upgrade;
 use crate::runtime::driver::{Approvals, Comparisons, Driver, Leadership, Stage};
-use crate::runtime::mailbox::{AuditEvent, Control, SlotDigest, Source, WorkerEvent};
+use crate::runtime::mailbox::{
+    AuditEvent, Control, RequestReceiver, SlotDigest, Source, WorkerEvent,
+};
 use crate::runtime::pipeline::queue::{Forwarded, Request};
 use crate::runtime::pipeline::reads::PeerRead;
 use crate::runtime::shared::{Closing, Shared};
@@ -26,22 +28,21 @@ use crate::runtime::wire::fitness::FitnessReport;
 use crate::runtime::wire::frame::{self, HostFrame};
 use crate::types::error::StopReason;
 
-/// A channel that is polled only after it has woken the driver.
-struct Inbox<T> {
-    receiver: mpsc::UnboundedReceiver<T>,
+/// A queue that is polled only after it has woken the driver.
+struct Inbox<R> {
+    receiver: R,
     source: Source,
 }
 
-impl<T> Inbox<T> {
-    fn new(receiver: mpsc::UnboundedReceiver<T>, shared: &Shared) -> Self {
+impl<R> Inbox<R> {
+    fn new(receiver: R, shared: &Shared) -> Self {
         Self { receiver, source: Source::new(&shared.driver) }
     }
 
-    /// Appends up to `max` messages to `into`. Returns whether there were any.
-    fn collect(&mut self, into: &mut Vec<T>, max: usize) -> bool {
+    /// Calls `take` if the queue is due. Both return whether there were any messages.
+    fn collect(&mut self, take: impl FnOnce(&mut R, &mut Context<'_>) -> bool) -> bool {
         let Some(mut cx) = self.source.take_due() else { return false };
-        let has_messages =
-            matches!(self.receiver.poll_recv_many(&mut cx, into, max), Poll::Ready(1..));
+        let has_messages = take(&mut self.receiver, &mut cx);
         if has_messages {
             // Only a poll that returns `Pending` registers the waker. Until then further messages do
             // not wake the driver, which lets it yield until all ready clients have sent theirs.
@@ -54,8 +55,8 @@ impl<T> Inbox<T> {
 /// The driver's queues, and the inputs that it has collected and not yet handled.
 pub(super) struct Intake {
     pub(super) stage: Stage,
-    request_inbox: Inbox<Request>,
-    worker_inbox: Inbox<WorkerEvent>,
+    request_inbox: Inbox<RequestReceiver>,
+    worker_inbox: Inbox<mpsc::UnboundedReceiver<WorkerEvent>>,
     events: Vec<TransportEvent>,
     pub(super) requests: Vec<Request>,
     pub(super) controls: Vec<Control>,
@@ -64,7 +65,7 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(
-        requests: mpsc::UnboundedReceiver<Request>,
+        requests: RequestReceiver,
         worker_events: mpsc::UnboundedReceiver<WorkerEvent>,
         shared: &Shared,
     ) -> Self {
@@ -81,10 +82,7 @@ impl Intake {
 
     /// Takes no more requests, and collects those that were sent.
     pub(super) fn close(&mut self) {
-        self.request_inbox.receiver.close();
-        while let Ok(request) = self.request_inbox.receiver.try_recv() {
-            self.requests.push(request);
-        }
+        self.requests.extend(self.request_inbox.receiver.close());
     }
 }
 
@@ -125,8 +123,13 @@ impl Driver {
         let mut ready = !self.intake.events.is_empty();
         ready |= self.hosting.has_notice();
         self.env.shared.driver.register(cx.waker());
-        ready |= self.intake.request_inbox.collect(&mut self.intake.requests, REQUESTS_MAX);
-        ready |= self.intake.worker_inbox.collect(&mut self.intake.worker_events, EVENTS_MAX);
+
+        let Intake { request_inbox, worker_inbox, requests, worker_events, .. } = &mut self.intake;
+        ready |= request_inbox
+            .collect(|queue, cx| queue.poll_take(cx, requests, REQUESTS_MAX).is_ready());
+        ready |= worker_inbox.collect(|queue, cx| {
+            matches!(queue.poll_recv_many(cx, worker_events, EVENTS_MAX), Poll::Ready(1..))
+        });
 
         if self.env.shared.changed.take_due().is_some() {
             self.env.shared.take_controls(&mut self.intake.controls);

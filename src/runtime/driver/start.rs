@@ -21,8 +21,7 @@ use crate::runtime::driver::{
     ProgressTracker, Requests, Scheduler, Snapshots, Timing,
 };
 use crate::runtime::history::HistoryCheck;
-use crate::runtime::mailbox::{ApplySender, Source, WorkerEvent};
-use crate::runtime::pipeline::queue::Request;
+use crate::runtime::mailbox::{ApplySender, RequestReceiver, Source, WorkerEvent};
 use crate::runtime::shared::Shared;
 use crate::runtime::switch::GroupLink;
 use crate::runtime::worker::journal::Journal;
@@ -44,7 +43,7 @@ pub(crate) struct DriverParts {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
     pub(crate) snapshots: SnapshotInit,
-    pub(crate) requests: mpsc::UnboundedReceiver<Request>,
+    pub(crate) requests: RequestReceiver,
     pub(crate) worker_events: mpsc::UnboundedReceiver<WorkerEvent>,
     pub(crate) apply_tx: ApplySender,
 }

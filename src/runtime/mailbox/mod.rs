@@ -3,12 +3,14 @@
 mod apply_queue;
 pub(crate) mod copies;
 pub(crate) mod permits;
+mod request_queue;
 mod source;
 #[cfg(test)]
 mod tests;
 mod timelines;
 
 pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
+pub(crate) use self::request_queue::{RequestReceiver, RequestSender, request_queue};
 pub(crate) use self::source::Source;
 
 use core::fmt;

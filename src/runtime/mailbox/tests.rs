@@ -7,7 +7,7 @@ use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 
-use super::{ApplyMsg, Source, Values, apply_queue};
+use super::{ApplyMsg, Source, Values, apply_queue, request_queue};
 use crate::runtime::pipeline::admission::Load;
 use crate::runtime::pipeline::reply::tests::{counting_waker, try_recv};
 use crate::runtime::pipeline::reply::{self, Waiter};
@@ -64,6 +64,50 @@ fn callers_are_released_when_the_apply_task_has_ended() {
     let stopped = Some(Err(ClientError::Unknown(Uncertainty::Stopped)));
     assert_eq!(try_recv(&mut before), stopped);
     assert_eq!(try_recv(&mut register()), stopped);
+}
+
+#[test]
+fn requests_arrive_once_and_in_order_however_they_are_taken() {
+    for seed in 1..50_u64 {
+        let (sender, mut receiver) = request_queue();
+        let (waker, count) = counting_waker();
+        let mut cx = Context::from_waker(&waker);
+        let mut random = seed;
+        let mut arrived = Vec::new();
+        let mut sent = 0;
+        let mut is_waiting = false;
+
+        for _ in 0..200 {
+            random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+            let max = (random >> 61) as usize;
+            if max > 2 {
+                let wakes = count() + usize::from(core::mem::take(&mut is_waiting));
+                assert!(sender.send(sent));
+                assert_eq!(count(), wakes, "seed {seed}");
+                sent += 1;
+            } else {
+                let before = arrived.len();
+                is_waiting = receiver.poll_take(&mut cx, &mut arrived, max + 1).is_pending();
+                assert_eq!(is_waiting, before == sent, "seed {seed}");
+                assert!(arrived.len() <= before + max + 1, "seed {seed}");
+            }
+        }
+
+        arrived.extend(receiver.close());
+        assert!(!sender.send(sent));
+        assert!(arrived.into_iter().eq(0..sent), "seed {seed}");
+    }
+}
+
+#[test]
+fn requests_are_dropped_with_their_receiver() {
+    let (sender, receiver) = request_queue();
+    let request = Arc::new(());
+    assert!(sender.send(Arc::clone(&request)));
+
+    drop(receiver);
+    assert!(!sender.send(Arc::clone(&request)));
+    assert_eq!(Arc::strong_count(&request), 1);
 }
 
 #[test]

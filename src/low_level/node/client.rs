@@ -21,7 +21,7 @@ use paxos_core::value::{CommandKind, Level};
 use tokio::sync::oneshot;
 
 use crate::low_level::node::raise::{check_migrations, target_level};
-use crate::low_level::node::retry::{Attempt, Next, RetryPayload};
+use crate::low_level::node::retry::{Attempt, Next};
 use crate::runtime::mailbox::RequestSender;
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
@@ -376,7 +376,7 @@ impl<M: StateMachine> Client<M> {
 
     pub(crate) fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
         self.admit(command)?;
-        let payload = Payload::encode(&*self.codec, command);
+        let payload = Payload::encode_short_lived(&*self.codec, command);
         let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
         Ok(Payload { approval: self.approval(core::slice::from_ref(command)), ..payload })
     }
@@ -457,8 +457,6 @@ impl<M: StateMachine> Client<M> {
         reply_to: ReplyTo<M, T>,
         timeline: &Timeline,
     ) -> Result<Applied<T>, ClientError> {
-        let retry_payload = RetryPayload::of(&payload);
-        let mut payload = Some(payload);
         let mut retry = None::<Retry>;
         let mut lost_session = None;
         let mut attempt = Attempt::First;
@@ -472,7 +470,7 @@ impl<M: StateMachine> Client<M> {
                 None => SessionTag::Next { lost: lost_session },
             };
 
-            let payload = payload.take().unwrap_or_else(|| retry_payload.payload());
+            let payload = payload.clone();
             let failed = match self.send(tag, payload, deadline, attempt, reply_to, timeline).await
             {
                 Ok(applied) => return Ok(applied),

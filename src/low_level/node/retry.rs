@@ -1,51 +1,6 @@
-//! Decides whether a local client retries a command, and keeps its payload for that.
+//! Decides whether a local client retries a command.
 
-use bytes::Bytes;
-
-use crate::runtime::wire::payload::Payload;
-use crate::types::codec::short_lived;
 use crate::types::error::{ClientError, Rejection, Uncertainty};
-
-/// Payloads up to this size are copied for retries. Sharing them would make every task on the path
-/// write to the same reference count.
-const COPIED_LEN_MAX: usize = 64;
-
-/// A payload kept for a retry.
-pub(super) enum RetryPayload {
-    Copied(u8, [u8; COPIED_LEN_MAX]),
-    InBlock(Payload),
-    Shared(Payload),
-}
-
-impl RetryPayload {
-    pub(super) fn of(payload: &Payload) -> Self {
-        let mut copy = [0; COPIED_LEN_MAX];
-        let bytes = &payload.bytes;
-        match (copy.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
-            (Some(prefix), Ok(len)) if !payload.is_group => {
-                prefix.copy_from_slice(bytes);
-                Self::Copied(len, copy)
-            }
-            _ => match short_lived::copy(bytes) {
-                Some(bytes) => Self::InBlock(Payload { bytes, ..*payload }),
-                None => Self::Shared(payload.clone()),
-            },
-        }
-    }
-
-    pub(super) fn payload(&self) -> Payload {
-        match self {
-            Self::Copied(len, copy) => {
-                Payload::one(Bytes::copy_from_slice(&copy[..usize::from(*len)]))
-            }
-            // The log must not keep the block.
-            Self::InBlock(payload) => {
-                Payload { bytes: Bytes::copy_from_slice(&payload.bytes), ..*payload }
-            }
-            Self::Shared(payload) => payload.clone(),
-        }
-    }
-}
 
 /// Whether an earlier attempt may have applied the command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -105,26 +60,6 @@ mod tests {
 
     const REASONS: [Uncertainty; 3] =
         [Uncertainty::LeaderChanged, Uncertainty::LinkLost, Uncertainty::Skipped];
-
-    #[test]
-    fn retry_payload_is_preserved_at_any_length() {
-        for len in [0, 1, COPIED_LEN_MAX - 1, COPIED_LEN_MAX, COPIED_LEN_MAX + 1, 300, 1000] {
-            for is_group in [false, true] {
-                let bytes = (0..len).map(|byte| byte as u8).collect();
-                let payload = Payload::new(bytes, is_group);
-                let retry_payload = RetryPayload::of(&payload);
-                assert_eq!(
-                    (retry_payload.payload(), retry_payload.payload()),
-                    (payload.clone(), payload)
-                );
-
-                assert_eq!(
-                    matches!(retry_payload, RetryPayload::Copied(..)),
-                    len <= COPIED_LEN_MAX && !is_group
-                );
-            }
-        }
-    }
 
     /// **S7** A command is retried only in its original session and with its original number,
     /// unless it certainly was not applied. It is reported as rejected only if no attempt can have

@@ -731,7 +731,8 @@ impl Queue {
         payload: Payload,
     ) -> Command {
         let request = RequestNumber::new(self.next_number);
-        let Payload { bytes: payload, is_group, .. } = payload;
+        let is_group = payload.is_group;
+        let payload = payload.into_lasting();
         Command { kind, client: self.client, request, acknowledged_below, is_group, payload }
     }
 

@@ -5,7 +5,7 @@ use core::num::NonZeroU32;
 use bytes::{BufMut, Bytes};
 use paxos_core::codec::COMMAND_HEADER_LEN;
 
-use crate::types::codec::{CodecError, CommandCodec, Encoded};
+use crate::types::codec::{CodecError, CommandCodec, Encoded, short_lived};
 
 /// The size of the length prefix of each command in a group.
 const LENGTH: usize = 4;
@@ -16,13 +16,15 @@ pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
     /// Whether `bytes` holds several length-prefixed commands.
     pub(crate) is_group: bool,
+    /// Whether `bytes` is in a block with other requests, which the log must not keep.
+    pub(crate) is_short_lived: bool,
     /// The generation of the approvals that cover the commands (rule U6). It is never sent.
     pub(crate) approval: Option<NonZeroU32>,
 }
 
 impl Payload {
     pub(crate) fn new(bytes: Bytes, is_group: bool) -> Self {
-        Self { bytes, is_group, approval: None }
+        Self { bytes, is_group, is_short_lived: false, approval: None }
     }
 
     pub(crate) fn one(bytes: Bytes) -> Self {
@@ -48,12 +50,19 @@ impl Payload {
         Self::one(bytes).checked(codec)
     }
 
-    /// Like [`Payload::encode`], for a payload that no log will keep.
+    /// Like [`Payload::encode`], for a payload that a log keeps only as a copy.
     pub(crate) fn encode_short_lived<C: 'static>(
         codec: &dyn CommandCodec<C>,
         command: &C,
     ) -> Result<Self, CodecError> {
-        Self::one(codec.encode_short_lived(command)?).checked(codec)
+        let bytes = codec.encode_short_lived(command)?;
+        Self { is_short_lived: bytes.len() <= short_lived::LEN_MAX, ..Self::one(bytes) }
+            .checked(codec)
+    }
+
+    /// Returns bytes that the log may keep.
+    pub(crate) fn into_lasting(self) -> Bytes {
+        if self.is_short_lived { Bytes::copy_from_slice(&self.bytes) } else { self.bytes }
     }
 
     /// Encodes a group of commands and checks that they decode.
@@ -138,6 +147,18 @@ mod tests {
 
     fn read(payload: &Payload) -> Result<Vec<String>, CodecError> {
         parts(&payload.bytes, payload.is_group).map(|part| Postcard.decode(part?)).collect()
+    }
+
+    #[test]
+    fn log_shares_only_a_long_command_with_its_caller() {
+        for len in [0, 64, 300, 510, 511, 3000] {
+            let command = "a".repeat(len);
+            let payload = Payload::encode_short_lived(&Postcard, &command).expect("it is text");
+            let lasting = payload.clone().into_lasting();
+
+            assert_eq!(lasting.is_unique(), lasting.len() <= short_lived::LEN_MAX, "{len}");
+            assert_eq!(read(&Payload::one(lasting)), Ok(vec![command]));
+        }
     }
 
     #[test]

@@ -191,6 +191,10 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Postcard {
         DEFAULT.encode_to(command, out)
     }
 
+    fn encode_short_lived(&self, command: &C) -> Result<Bytes, CodecError> {
+        DEFAULT.encode_short_lived(command)
+    }
+
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
         DEFAULT.decode(bytes)
     }
@@ -211,6 +215,10 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for LimitedPostcard {
 
     fn encode_to(&self, command: &C, out: &mut Vec<u8>) -> Result<(), CodecError> {
         checked::encode_to_vec(command, Limits::request(self.nesting_max), out)
+    }
+
+    fn encode_short_lived(&self, command: &C) -> Result<Bytes, CodecError> {
+        checked::encode_short_lived(command, Limits::request(self.nesting_max))
     }
 
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {

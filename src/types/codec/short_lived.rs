@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 const BLOCK_BYTES: usize = 4096;
 /// Copying more bytes than this would save too little.
-const LEN_MAX: usize = 512;
+pub(crate) const LEN_MAX: usize = 512;
 
 thread_local! {
     /// The unused end of the newest block.
@@ -20,6 +20,9 @@ thread_local! {
 pub(crate) fn copy(bytes: &[u8]) -> Option<Bytes> {
     if bytes.len() > LEN_MAX {
         return None;
+    }
+    if bytes.is_empty() {
+        return Some(Bytes::new());
     }
 
     let append = |block: &RefCell<BytesMut>| {

@@ -11,7 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use quinn::{
-    AckFrequencyConfig, Endpoint, EndpointConfig, Runtime, ServerConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, Runtime, ServerConfig,
+    TransportConfig, VarInt,
 };
 use socket2::SockRef;
 
@@ -21,6 +22,9 @@ use crate::limits::Limits;
 
 /// The flow control window of a client's link, in each direction.
 const CLIENT_WINDOW: u32 = 256 << 10;
+/// The largest datagram, on a path that has proved to carry it. Quinn passes ten to the kernel at
+/// once, which refuses more than 64 KiB.
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
 
 /// Creates an endpoint that can dial. It accepts connections once it has a server configuration.
 pub(crate) fn endpoint(
@@ -43,8 +47,14 @@ pub(crate) fn endpoint(
     }
 
     let runtime = runtime.or_else(quinn::default_runtime).ok_or(QuicError::NoRuntime)?;
-    Endpoint::new(EndpointConfig::default(), None, socket, runtime)
+    Endpoint::new(endpoint_config(), None, socket, runtime)
         .map_err(|source| QuicError::Socket { address: name, source })
+}
+
+pub(crate) fn endpoint_config() -> EndpointConfig {
+    let mut config = EndpointConfig::default();
+    config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("QUIC allows this size");
+    config
 }
 
 /// Picks the endpoint to dial `remote` from: the one at the system's preferred source address, else
@@ -89,6 +99,8 @@ pub(crate) enum Purpose {
 pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<TransportConfig> {
     let mut ack = AckFrequencyConfig::default();
     ack.max_ack_delay(Some(limits.ack_delay_max)).ack_eliciting_threshold(VarInt::from_u32(2));
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(DATAGRAM_BYTES_MAX);
     let idle =
         limits.idle_timeout.try_into().expect("the timeout was checked to be at most an hour");
     // A full log lane must leave credit for heartbeats, and quinn returns credit in eighths.
@@ -105,6 +117,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
         .send_fairness(true)
         .initial_rtt(limits.initial_rtt)
         .ack_frequency_config(Some(ack))
+        .mtu_discovery_config(Some(discovery))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(limits.keep_alive))
         .datagram_receive_buffer_size(None)

@@ -25,12 +25,15 @@ use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
 
 use crate::bind::unmapped;
+use crate::endpoint::DATAGRAM_BYTES_MAX;
 use crate::plain_udp;
 use crate::priority::prioritized;
 
 /// Every path carries this much (RFC 9000 §14). Larger datagrams may be MTU probes, which are
 /// expected to fail.
 const DATAGRAM_BYTES_MIN: usize = 1200;
+/// Quinn's receive buffers hold this many of the largest datagrams. The kernel joins at most 64 KiB.
+const RECEIVE_SEGMENTS_MAX: usize = (u16::MAX / DATAGRAM_BYTES_MAX) as usize + 1;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Errors kept for a dialer that has not looked yet.
 const BACKLOG: usize = 64;
@@ -183,7 +186,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.as_ref().map_or(1, UdpSocketState::gro_segments)
+        self.state.as_ref().map_or(1, UdpSocketState::gro_segments).min(RECEIVE_SEGMENTS_MAX)
     }
 
     fn may_fragment(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Runs QUIC on a socket whose options were refused.
+//! Runs QUIC on the crate's sockets, also on one whose options were refused.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -11,6 +11,8 @@ use quinn::{AsyncUdpSocket, ClientConfig, Connection, Endpoint, EndpointConfig, 
 use rustls::RootCertStore;
 use rustls::pki_types::PrivateKeyDer;
 
+use crate::endpoint::{Purpose, endpoint_config, transport_config};
+use crate::limits::Limits;
 use crate::send_errors::SendErrors;
 
 type Socket = Arc<dyn AsyncUdpSocket>;
@@ -29,20 +31,29 @@ fn usual_socket() -> Socket {
 
 /// Returns the client's and the server's end of a connection.
 async fn connect(client: Socket, server: Socket) -> (Connection, Connection) {
+    connect_to(client, server, endpoint_config()).await
+}
+
+async fn connect_to(
+    client: Socket,
+    server: Socket,
+    server_endpoint: EndpointConfig,
+) -> (Connection, Connection) {
     let certified = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
     let certificate = certified.cert.der();
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
     let server_config = ServerConfig::with_single_cert(vec![certificate.clone()], key).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
-    let client_config = ClientConfig::with_root_certificates(Arc::new(roots)).unwrap();
+    let mut client_config = ClientConfig::with_root_certificates(Arc::new(roots)).unwrap();
+    client_config.transport_config(transport_config(&Limits::default(), Purpose::Main));
 
-    let open = |socket, config| {
+    let open = |socket, endpoint, config| {
         let runtime = SendErrors::new().runtime();
-        Endpoint::new_with_abstract_socket(EndpointConfig::default(), config, socket, runtime)
+        Endpoint::new_with_abstract_socket(endpoint, config, socket, runtime)
     };
-    let client = open(client, None).unwrap();
-    let server = open(server, Some(server_config)).unwrap();
+    let client = open(client, endpoint_config(), None).unwrap();
+    let server = open(server, server_endpoint, Some(server_config)).unwrap();
 
     let dialing = client.connect_with(client_config, server.local_addr().unwrap(), "node").unwrap();
     tokio::try_join!(dialing, async { server.accept().await.unwrap().await }).unwrap()
@@ -68,6 +79,28 @@ async fn plain_socket_carries_streams_without_probing_the_mtu() {
     let stats = plain.stats();
     assert_eq!(stats.path.sent_plpmtud_probes, 0);
     assert_eq!(stats.udp_tx.ios, stats.udp_tx.datagrams, "each call sends one datagram");
+}
+
+/// Release 0.1.8 has quinn's default limit.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn datagrams_grow_to_the_limit_of_the_peer() {
+    for peer in [endpoint_config(), EndpointConfig::default()] {
+        let limit = peer.get_max_udp_payload_size();
+        let (client, server) = connect_to(usual_socket(), usual_socket(), peer).await;
+
+        // The search ends within 20 bytes of the limit.
+        let size = || u64::from(client.stats().path.current_mtu);
+        let growing = async {
+            while size() + 20 <= limit {
+                assert_carries_a_stream(&client, &server).await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(30), growing).await.unwrap();
+
+        assert_carries_a_stream(&client, &server).await;
+        assert!(size() <= limit);
+    }
 }
 
 #[tokio::test]

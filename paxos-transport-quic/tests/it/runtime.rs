@@ -119,22 +119,24 @@ async fn link_survives_ten_percent_packet_loss() {
     let mut hosts: Vec<_> = seats.into_iter().map(start).collect();
     hosts[0].up(2).await;
     hosts[1].up(1).await;
-    let count = 3000_u32;
-    for number in 0..count {
-        let mut bytes = vec![0; FRAME_BYTES];
-        bytes[..4].copy_from_slice(&number.to_le_bytes());
-        assert_eq!(hosts[0].send(2, frame(Lane::Log, bytes)), Sent::Queued);
-    }
-    for number in 0..count {
-        match hosts[1].next_within(PATIENCE).await {
-            Some(TransportEvent::Frame { bytes, .. }) => {
-                assert_eq!(
-                    bytes[..4],
-                    number.to_le_bytes(),
-                    "frames arrive in order, without gaps"
-                );
+    // A lane cannot hold all frames that fill 1,000 of the largest datagrams.
+    for first in (0..15_000_u32).step_by(3000) {
+        for number in first..first + 3000 {
+            let mut bytes = vec![0; FRAME_BYTES];
+            bytes[..4].copy_from_slice(&number.to_le_bytes());
+            assert_eq!(hosts[0].send(2, frame(Lane::Log, bytes)), Sent::Queued);
+        }
+        for number in first..first + 3000 {
+            match hosts[1].next_within(PATIENCE).await {
+                Some(TransportEvent::Frame { bytes, .. }) => {
+                    assert_eq!(
+                        bytes[..4],
+                        number.to_le_bytes(),
+                        "frames arrive in order, without gaps"
+                    );
+                }
+                other => panic!("expected frame {number}, got {other:?}"),
             }
-            other => panic!("expected frame {number}, got {other:?}"),
         }
     }
     for host in &hosts {

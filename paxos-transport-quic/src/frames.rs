@@ -32,6 +32,8 @@ pub(crate) struct Assembler {
     /// The channel and end offset of each complete frame in `group`.
     ends: Vec<(Channel, usize)>,
     frames: Received,
+    /// The number of bytes that the stream has carried.
+    received: usize,
 }
 
 #[derive(Debug)]
@@ -54,11 +56,13 @@ impl Assembler {
             group: Vec::new(),
             ends: Vec::new(),
             frames: Received::new(),
+            received: 0,
         }
     }
 
     /// Consumes the next bytes of the stream.
     pub(crate) fn feed(&mut self, mut rest: &[u8]) -> Result<(), WireError> {
+        self.received = self.received.saturating_add(rest.len());
         while !rest.is_empty() {
             match &mut self.state {
                 State::Header(header, filled) => {
@@ -90,7 +94,7 @@ impl Assembler {
                 State::Large(channel, buffer, missing) => {
                     let count = rest.len().min(*missing);
                     let (now, after) = rest.split_at(count);
-                    grow(buffer, count, *missing);
+                    grow(buffer, count, *missing, self.received);
                     buffer.extend_from_slice(now);
                     *missing -= count;
                     rest = after;
@@ -155,11 +159,11 @@ impl Assembler {
     }
 }
 
-/// Reserves `count` more bytes for a frame that still lacks `missing`. The buffer at most doubles,
-/// and ends at exactly the frame's length.
-fn grow(buffer: &mut Vec<u8>, count: usize, missing: usize) {
+/// Reserves `count` more bytes for a frame that still lacks `missing`, and no more than the stream
+/// has `received`. A busy stream's frames are thus allocated once, at exactly their length.
+fn grow(buffer: &mut Vec<u8>, count: usize, missing: usize, received: usize) {
     if buffer.capacity() - buffer.len() < count {
-        let more = buffer.len().max(LARGE_FIRST).max(count).min(missing);
+        let more = received.max(LARGE_FIRST).min(missing);
         buffer.reserve_exact(more);
     }
 }

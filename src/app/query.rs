@@ -13,12 +13,13 @@ use std::sync::OnceLock;
 use serde::Serialize;
 use serde::de::{self, DeserializeOwned, Visitor};
 
+use super::reply::ByteString;
 use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat;
 use crate::types::codec::cbor::item::Item;
 use crate::types::codec::cbor::named::outer_name;
-use crate::types::codec::cbor::{self, inspect};
-use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX};
+use crate::types::codec::cbor::{self, inspect, scratch};
+use crate::types::codec::{Cbor, CodecError, CommandCodec as _, DEFAULT_NESTING_MAX};
 
 /// The warning of one replica. It is given once, because finding it costs more than the query.
 #[derive(Default)]
@@ -65,11 +66,16 @@ impl<'de> de::Deserializer<'de> for Describer {
     }
 }
 
-pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = cbor::encode(query)?;
+pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<ByteString, CodecError> {
+    let value = Cbor.encode_short_lived(query)?;
     // An enum needs no name, because its bytes name the variant.
-    cbor::append(&outer_name(query, None), DEFAULT_NESTING_MAX, &mut bytes)?;
-    Ok(bytes)
+    let name = outer_name(query, None);
+
+    scratch::with(|bytes| {
+        bytes.extend_from_slice(&value);
+        cbor::append(&name, DEFAULT_NESTING_MAX, bytes)?;
+        Ok(ByteString::copy_of(bytes))
+    })
 }
 
 pub(super) fn decode<Q: Serialize + DeserializeOwned>(
@@ -164,7 +170,7 @@ mod tests {
     fn receive<Q: Serialize + DeserializeOwned>(
         sent: &(impl Serialize + DeserializeOwned),
     ) -> (Option<Q>, Vec<Problem>) {
-        read(&encode(sent).expect("the query is valid"))
+        read(&encode(sent).expect("the query is valid").0)
     }
 
     /// Returns the client's result for `Plus { n: 3 }`, and all that it has sent to `node`.

@@ -4,6 +4,7 @@ use core::any::type_name;
 use core::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use paxos_core::ids::Slot;
 use serde::de::DeserializeOwned;
@@ -13,7 +14,7 @@ use super::query::{self, Warnings};
 use super::reply::ByteString;
 use crate::base::problem::Problems;
 use crate::low_level::node::client::Client;
-use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::codec::{Cbor, CodecError, CommandCodec as _, DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::StateMachine;
 use crate::types::request::Consistency;
@@ -67,7 +68,7 @@ impl<A, F: FnOnce(&A) -> T + Send, T: Send> LocalRead<A> for Once<F, T> {
         if let Some(read) = read.take() {
             *result = Some(read(state));
         }
-        Answer::new(Ok(Vec::new()))
+        Answer::of(Ok(Bytes::new()))
     }
 }
 
@@ -76,7 +77,7 @@ impl<A> Read<A> {
     pub fn new<T: Serialize>(read: impl Fn(&A) -> T + Send + Sync + 'static) -> Self {
         Self(Source::Local(Arc::new(move |state: &A| {
             let value = read(state);
-            let digest = cbor::digest::of(&value).ok();
+            let digest = cbor::digest::of(&value).ok().map(Box::new);
             Answer { digest, ..Answer::new(cbor::encode_one_way(&value)) }
         })))
     }
@@ -87,21 +88,29 @@ impl<A> Read<A> {
         drop(query);
 
         let encoded = encoded.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
-        Ok(Self(Source::Remote(ByteString(encoded))))
+        Ok(Self(Source::Remote(encoded)))
+    }
+
+    /// Gives a query its own allocation, so that keeping it for long keeps no shared block in memory.
+    pub(crate) fn long_lived(mut self) -> Self {
+        if let Source::Remote(ByteString(query)) = &mut self.0 {
+            *query = Bytes::copy_from_slice(query);
+        }
+        self
     }
 
     /// Returns the read to send next, if `answer` is a refusal that another form of it may avoid.
     pub(crate) fn revised<Q: Query<A>>(&self, answer: &Answer) -> Option<Self> {
         let Source::Remote(ByteString(bytes)) = &self.0 else { return None };
-        let Err(Failure::Unread(objection)) = &answer.encoded else { return None };
+        let Some(Failure::Unread(objection)) = answer.failure() else { return None };
         let revised = query::revise::<Q>(bytes, objection)?;
-        Some(Self(Source::Remote(ByteString(revised))))
+        Some(Self(Source::Remote(ByteString(revised.into()))))
     }
 
     /// Returns a query whose answer is a pair: the slot of its state, and the answer to this one.
     pub(crate) fn with_slot(&self) -> Self {
         let Source::Remote(ByteString(query)) = &self.0 else { unreachable!("it is a query") };
-        Self(Source::Remote(ByteString([&[WITH_SLOT], &query[..]].concat())))
+        Self(Source::Remote(ByteString([&[WITH_SLOT], &query[..]].concat().into())))
     }
 
     /// Answers from `state`, which has exactly the commands through `slot`.
@@ -199,25 +208,31 @@ impl From<Failure> for String {
 /// The result of a [`Read`]: an encoded value, or the reason why there is none.
 ///
 /// Two results of [`Read::new`] are equal if their values have the same [`digest`](super::digest).
+// The rare parts are boxed, because each read allocates a channel for this, and glibc takes a lock to
+// free more than 120 bytes.
 #[derive(Clone, Deserialize, Serialize)]
 pub struct Answer {
-    encoded: Result<ByteString, Failure>,
+    encoded: Result<ByteString, Box<Failure>>,
     #[serde(skip)]
-    digest: Option<u128>,
+    digest: Option<Box<u128>>,
 }
 
 impl Answer {
     pub(crate) fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
-        Self::of(encoded.map_err(Failure::from))
+        Self::of(encoded.map(Bytes::from).map_err(Failure::from))
     }
 
-    fn of(encoded: Result<Vec<u8>, Failure>) -> Self {
-        Self { encoded: encoded.map(ByteString), digest: None }
+    fn of(encoded: Result<Bytes, Failure>) -> Self {
+        Self { encoded: encoded.map(ByteString).map_err(Box::new), digest: None }
+    }
+
+    fn failure(&self) -> Option<&Failure> {
+        self.encoded.as_ref().err().map(Box::as_ref)
     }
 
     pub(crate) fn into_value<T: DeserializeOwned>(self) -> Result<T, ClientError> {
-        if let Err(Failure::Unread(what)) = self.encoded {
-            let incompatibility = Incompatibility { what, members: Vec::new() };
+        if let Some(Failure::Unread(what)) = self.failure() {
+            let incompatibility = Incompatibility { what: what.clone(), members: Vec::new() };
             return Err(ClientError::Rejected(Rejection::Unsupported(Box::new(incompatibility))));
         }
         self.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
@@ -225,7 +240,7 @@ impl Answer {
 
     /// Decodes the value. Fails if the read failed, or if its result is not a `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
-        let bytes = self.encoded.as_ref().map_err(|why| CodecError(why.clone().into()))?;
+        let bytes = self.encoded.as_ref().map_err(|why| CodecError(Failure::clone(why).into()))?;
         cbor::decode(&bytes.0, DEFAULT_NESTING_MAX)
     }
 }
@@ -245,7 +260,7 @@ impl fmt::Debug for Answer {
     }
 }
 
-type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Vec<u8>, Failure>;
+type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Bytes, Failure>;
 
 /// The [`Query`] type that a node answers. It can be set while the node runs.
 pub(crate) struct QueryHandler<A>(Arc<Shared<A>>);
@@ -281,7 +296,7 @@ impl<A> QueryHandler<A> {
         let handler: Handler<A> = |state, query, warnings| {
             let query = query::decode::<Q>(query, warnings);
             let query = query.map_err(|error| Failure::Unread(error.to_string()))?;
-            Ok(cbor::encode(&query.answer(state))?)
+            Ok(Cbor.encode_short_lived(&query.answer(state))?)
         };
         let type_name = type_name::<Q>();
 
@@ -295,7 +310,7 @@ impl<A> QueryHandler<A> {
         }
     }
 
-    fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, Failure> {
+    fn answer(&self, state: &A, query: &[u8]) -> Result<Bytes, Failure> {
         let served = self.0.served.read();
         let handler = served.as_ref().map(|served| served.handler);
         drop(served);

@@ -4,11 +4,12 @@ use core::fmt;
 use core::marker::PhantomData;
 use std::sync::OnceLock;
 
+use bytes::Bytes;
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::types::codec::cbor::Compact;
-use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::types::codec::{CodecError, DEFAULT_NESTING_MAX, cbor, short_lived};
 use crate::types::error::catching;
 
 /// Begins the reason for a refusal. No CBOR begins with it.
@@ -119,9 +120,15 @@ impl<T: DeserializeOwned> Visitor<'_> for ReplyVisitor<T> {
     }
 }
 
-/// Bytes that serialize as one string instead of a sequence of numbers.
+/// The bytes of a query or an answer. They serialize as one string instead of a sequence of numbers.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct ByteString(pub(super) Vec<u8>);
+pub(super) struct ByteString(pub(super) Bytes);
+
+impl ByteString {
+    pub(super) fn copy_of(bytes: &[u8]) -> Self {
+        Self(short_lived::copy(bytes).unwrap_or_else(|| Bytes::copy_from_slice(bytes)))
+    }
+}
 
 impl Serialize for ByteString {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -143,6 +150,6 @@ impl Visitor<'_> for ByteString {
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Self, E> {
-        Ok(Self(bytes.to_vec()))
+        Ok(Self::copy_of(bytes))
     }
 }

@@ -274,7 +274,7 @@ impl<A: AppType> Group<A> {
     }
 
     fn answers<Q: Query<A::State, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
-        match Read::of_query(query) {
+        match Read::of_query(query).map(Read::long_lived) {
             Ok(read) => {
                 let target = Arc::clone(&self.target);
                 let begin = move |read| Arc::clone(&target).answers(read);

@@ -13,5 +13,8 @@ fn future_of_a_call_leaves_room_for_its_callers_state() {
         let write = size_of_val(&group.execute(Chore::millis(0)));
         let read = size_of_val(&group.read(|_| ()));
         assert!(write.max(read) <= 850, "{write} and {read} bytes");
+
+        let query = size_of_val(&group.query(Chore::millis(0)));
+        assert!(query <= 1000, "{query} bytes");
     });
 }

@@ -281,7 +281,9 @@ impl<M: StateMachine> RemoteClient<M> {
         let connection = self.channel.as_connection();
         loop {
             let outcome = match connection {
-                Some(connection) => connection.send(kind.clone(), self.timeout, timeline).await,
+                Some(connection) => {
+                    connection.send_request(kind.clone(), self.timeout, timeline).await
+                }
                 None => self.call(kind.clone(), timeline).await,
             };
             if let Err(ClientError::Rejected(Rejection::Unsupported(why))) = &outcome
@@ -358,7 +360,16 @@ where
         query: Bytes,
         timeline: &Timeline,
     ) -> Result<M::Answer, ClientError> {
-        let done = self.call(CallKind::Read(consistency, query), timeline).await;
+        let done = match self.channel.as_connection() {
+            Some(connection) => {
+                connection
+                    .send_request(CallKind::Read(consistency, query), self.timeout, timeline)
+                    .await
+            }
+            None => {
+                self.channel.call(CallKind::Read(consistency, query), self.timeout, timeline).await
+            }
+        };
         let outcome = done.and_then(|done| self.decode_answer(&done.payload));
         timeline.finish(&outcome);
         outcome

@@ -35,9 +35,27 @@ pub(crate) fn marker(salt: u32, end: u64) -> [u8; WORD_LEN] {
     mix(end, u64::from(salt)).to_le_bytes()
 }
 
+/// The result of [`spread`] for each column. Computing it would take as long as the rest of a row's sum.
+static COLUMN_KEYS: [u64; ROW_WORDS] = {
+    let mut keys = [0; ROW_WORDS];
+    let mut column = 0;
+    while column < ROW_WORDS {
+        keys[column] = spread(column as u64);
+        column += 1;
+    }
+    keys
+};
+
 /// Hashes a word. This is not a CRC, so the CRCs of the contents check a repair independently.
 fn mix(word: u64, key: u64) -> u64 {
-    let keyed = word ^ (key + 1).wrapping_mul(MULTIPLIER);
+    fold(word ^ spread(key))
+}
+
+const fn spread(key: u64) -> u64 {
+    (key + 1).wrapping_mul(MULTIPLIER)
+}
+
+fn fold(keyed: u64) -> u64 {
     let product = u128::from(keyed) * u128::from(MULTIPLIER);
     product as u64 ^ (product >> 64) as u64
 }
@@ -48,7 +66,7 @@ fn words(bytes: &[u8]) -> impl Iterator<Item = u64> {
 
 /// Returns the share of a row's sum of the words from `column` on.
 fn row_sum(bytes: &[u8], column: usize) -> u64 {
-    let mixed = words(bytes).enumerate().map(|(at, word)| mix(word, (column + at) as u64));
+    let mixed = words(bytes).zip(&COLUMN_KEYS[column..]).map(|(word, key)| fold(word ^ key));
     mixed.fold(0, u64::wrapping_add)
 }
 

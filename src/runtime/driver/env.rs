@@ -40,7 +40,7 @@ pub(super) struct Env {
     pub(super) shared: Arc<Shared>,
     pub(super) apply_tx: ApplySender,
     /// Present on a host, also in its main group.
-    pub(super) link: Option<Arc<GroupLink>>,
+    pub(super) link: Option<GroupLink>,
     pub(super) has_status_changed: Cell<bool>,
 }
 
@@ -82,7 +82,7 @@ impl Env {
     }
 
     pub(super) fn host_link(&self) -> Option<&GroupLink> {
-        self.link.as_deref()
+        self.link.as_ref()
     }
 
     /// Returns the host of a main group.

@@ -96,13 +96,12 @@ impl Driver {
 
     /// Makes this the driver of a host's main group, which keeps its own heartbeats and timers.
     pub(crate) fn attach_as_main(&mut self, link: GroupLink) {
-        self.env.link = Some(Arc::new(link));
+        self.env.link = Some(link);
     }
 
     /// Makes this the driver of any other group on a host.
     pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
-        let link = Arc::new(link);
-        self.hosting = Hosting::on_host(Arc::clone(&link));
+        self.hosting = Hosting::on_host(link.clone());
         self.leadership.set_balancing(balances_leaders);
         self.env.link = Some(link);
         self.env.is_hosted = true;

@@ -209,7 +209,7 @@ pub(crate) struct HostView {
 }
 
 /// The driver's handle to the switch, for quiescence.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct GroupLink {
     switch: Switch,
     group: GroupId,

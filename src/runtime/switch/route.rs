@@ -8,6 +8,7 @@ use std::sync::Arc;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::Member;
 use paxos_core::port::TransportEvent;
+use smallvec::SmallVec;
 
 use crate::types::cluster::replica_ids::host_of;
 
@@ -45,7 +46,7 @@ pub(super) struct Route {
     pub(super) flags: Arc<Flags>,
     /// The group's other members, and any other replica that has sent it a frame. Of the replicas
     /// on one host, only the latest is kept.
-    pub(super) peers: Vec<RoutePeer>,
+    pub(super) peers: SmallVec<[RoutePeer; 2]>,
     /// The switch's count of link changes when the group was last told of them.
     pub(super) links_seen: Option<u64>,
     pub(super) is_quiescent: bool,
@@ -62,7 +63,7 @@ impl Route {
             inbox: VecDeque::new(),
             waker: Waker::noop().clone(),
             flags: Arc::new(Flags { notice: false.into(), may_have_events: true.into() }),
-            peers: Vec::new(),
+            peers: SmallVec::new(),
             links_seen: None,
             is_quiescent: false,
             is_busy: false,

@@ -6,10 +6,9 @@ mod quiescence;
 mod returning_clients;
 mod slowdown;
 
-use std::sync::Arc;
-
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::replica::Replica;
+use smallvec::SmallVec;
 
 use self::returning_clients::ReturningClients;
 use self::slowdown::Slowdown;
@@ -30,12 +29,24 @@ pub(super) struct Deps<'a> {
     pub(super) timing: &'a mut Timing,
 }
 
+/// A value for each peer. Two are inline, because on a host of many groups each pointer that a step
+/// follows is a cache miss.
+type PerPeer<T> = SmallVec<[(ReplicaId, T); 2]>;
+
+/// Returns a peer's value, which starts as the default.
+fn entry<T: Default>(values: &mut PerPeer<T>, peer: ReplicaId) -> &mut T {
+    let index = values.iter().position(|(id, _)| *id == peer).unwrap_or_else(|| {
+        values.push((peer, T::default()));
+        values.len() - 1
+    });
+    &mut values[index].1
+}
+
 /// The state of a group that runs on a host.
 #[derive(Debug)]
-
 struct Hosted {
-    link: Arc<GroupLink>,
-    agreements: Vec<(ReplicaId, Agreement)>,
+    link: GroupLink,
+    agreements: PerPeer<Agreement>,
     own: Option<Newest>,
     is_quiescent: bool,
     /// Whether this step has run the replica's timers, and whether that sent a heartbeat.
@@ -50,10 +61,10 @@ struct Hosted {
 }
 
 impl Hosting {
-    pub(super) fn on_host(link: Arc<GroupLink>) -> Self {
+    pub(super) fn on_host(link: GroupLink) -> Self {
         let hosted = Hosted {
             link,
-            agreements: Vec::new(),
+            agreements: PerPeer::new(),
             own: None,
             // So that the first step looks at the host.
             is_quiescent: true,

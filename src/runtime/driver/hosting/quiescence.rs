@@ -12,7 +12,7 @@ use paxos_core::message::{Body, Heartbeat, Message};
 use paxos_core::replica::Replica;
 use smallvec::SmallVec;
 
-use super::{Deps, Hosted, Hosting};
+use super::{Deps, Hosted, Hosting, entry};
 use crate::runtime::wire::quiescence::{Agreement, Due, Newest};
 use crate::runtime::wire::switch_frame::SwitchFrame;
 
@@ -31,8 +31,8 @@ fn find_agreement(
 }
 
 impl Hosting {
-    /// Brings the replica up to date with its host. Returns whether the host is drained, if it has
-    /// looked. `wake_at` is the replica's next timeout.
+    /// Brings the replica up to date with its host. Returns whether the host is drained, if that
+    /// may have changed or the timers are due. `wake_at` is the replica's next timeout.
     pub(crate) fn look_at_host(
         &mut self,
         deps: &mut Deps<'_>,
@@ -58,7 +58,9 @@ impl Hosting {
         }
         if was_quiescent {
             deps.env.mark_status_changed();
-        } else if !hosted.ran_timers && !has_notice && !is_stale {
+        }
+        let needs_priority = was_quiescent || hosted.ran_timers || has_notice;
+        if !needs_priority && !is_stale {
             return None;
         }
 
@@ -68,18 +70,15 @@ impl Hosting {
         agreements.retain(|(id, _)| peers.contains(id));
 
         let slowdown = &mut hosted.slowdown;
-        slowdown.extensions.retain(|id, _| peers.contains(id));
+        slowdown.extensions.retain(|(id, _)| peers.contains(id));
         let host =
             hosted.link.look(peers, slowdown.is_busy, |peer, reach| reaches.push((peer, reach)));
 
         deps.timing.set_round_trips(reaches.iter().map(|(peer, reach)| (reach.round_trip, *peer)));
 
         for (peer, reach) in reaches {
-            if find_agreement(agreements, peer).is_none() {
-                agreements.push((peer, Agreement::default()));
-            }
-            let agreement = find_agreement(agreements, peer).expect("it was just added");
-            let extension = slowdown.extensions.entry(peer).or_default();
+            let agreement = entry(agreements, peer);
+            let extension = entry(&mut slowdown.extensions, peer);
 
             if let Some((incarnation, at)) = agreement.on_reach(reach) {
                 deps.replica.renew_heartbeat(peer, incarnation, at, now);
@@ -101,7 +100,7 @@ impl Hosting {
         hosted.memory_bytes = host.memory_bytes;
         deps.replica.limit_cache(host.memory_bytes / 2);
 
-        Some(host.is_draining)
+        needs_priority.then_some(host.is_draining)
     }
 
     /// Sends this replica's heartbeat to the peers that need it, with an offer if it is idle.

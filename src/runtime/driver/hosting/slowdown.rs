@@ -8,14 +8,13 @@
 //! - A replica with leases, or without a leader, runs its timers on time.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::message::{Body, Message};
 use paxos_core::port::DiskSpace;
 
-use super::{Deps, Hosted, Hosting};
+use super::{Deps, Hosted, Hosting, PerPeer, entry};
 use crate::runtime::driver::Log;
 use crate::runtime::history::HistoryCheck;
 use crate::runtime::shared::Closing;
@@ -33,7 +32,7 @@ const SWEEPS_PER_TICK: u32 = 2;
 /// A hosted replica's slowed timers, and the extensions of its peers' heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Slowdown {
-    pub(super) extensions: BTreeMap<ReplicaId, Extension>,
+    pub(super) extensions: PerPeer<Extension>,
     /// The host's stretch when the driver last looked.
     pub(super) stretch: u32,
     /// Whether the group has had a request since it was last quiescent.
@@ -94,7 +93,7 @@ impl Hosting {
             && let Some(echo) = heartbeat.echoes.iter().find(|echo| echo.peer == deps.env.id)
             && echo.incarnation == deps.replica.incarnation()
         {
-            slowdown.extensions.entry(from).or_default().on_echo(incarnation, echo.sequence, now);
+            entry(&mut slowdown.extensions, from).on_echo(incarnation, echo.sequence, now);
         }
     }
 

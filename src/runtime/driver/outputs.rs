@@ -186,8 +186,10 @@ impl Driver {
             self.env.mark_status_changed();
         }
         let interval = self.env.config.heartbeat_interval;
-        let is_fresh =
-            !self.env.has_status_changed.take() && now.since(self.timer.published_at) < interval;
+        // On a loaded host, a group's steps can be an interval apart, and each would publish.
+        let is_recent = now.since(self.timer.published_at) < interval
+            || self.hosting.is_between_slowed_timers();
+        let is_fresh = !self.env.has_status_changed.take() && is_recent;
         if is_fresh && self.stop.is_none() {
             return;
         }

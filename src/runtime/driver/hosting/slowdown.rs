@@ -73,6 +73,11 @@ impl Hosting {
         self.hosted.as_ref().is_some_and(|hosted| hosted.slowdown.defers(now))
     }
 
+    /// Returns whether the timers are slowed, and this step has not run them.
+    pub(crate) fn is_between_slowed_timers(&self) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| hosted.slowdown.is_active() && !hosted.ran_timers)
+    }
+
     /// Notes what a message that the replica has just handled says about the group and its sender.
     pub(crate) fn note_activity(
         &mut self,

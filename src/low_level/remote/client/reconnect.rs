@@ -162,6 +162,8 @@ impl Reconnector {
         let mut leader = pin!(self.dialler.clone().reach_leader(welcome, search.avoided));
 
         let mut buffer = vec![0; READ_BYTES];
+        // Moving a timer to a later time takes no lock, unlike a new one in each turn.
+        let mut timer = pin!(sleep_until(time::now().into()));
         loop {
             let now = time::now();
             self.calls.fill(now);
@@ -172,7 +174,9 @@ impl Reconnector {
             }
 
             let check_at = check.update(self.calls.silent_since(), now);
-            let limit = leaves_at.into_iter().chain(check_at).min().unwrap_or(now);
+            if let Some(limit) = leaves_at.into_iter().chain(check_at).min() {
+                timer.as_mut().reset(limit.into());
+            }
             // Closing this link could leave the outcomes of its commands unknown.
             let may_move = self.options.follow_leader && !self.former.is_full();
             let waits = self.calls.has_waiting();
@@ -201,7 +205,7 @@ impl Reconnector {
                 leader = &mut leader, if may_move => return End::Redirected(leader),
                 // The next search needs to know how the dials that lost the race have ended.
                 _ = search.next_outcome() => continue,
-                () = sleep_until(limit.into()), if leaves_at.is_some() => continue,
+                () = &mut timer, if leaves_at.is_some() => continue,
                 () = sleep_until(sweep_at.into()), if waits => {
                     self.sweep();
                     continue;

@@ -104,7 +104,9 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     let mut conn = ServerConn::new(server.welcome(), server.limits());
     let mut running = Running { runner: None, others: FutureSet::new() };
     let mut buffer = vec![0; READ_BYTES];
-    let mut stopped = server.shared.stopped.subscribe();
+    let mut stops = server.shared.stopped.subscribe();
+    // All links of the node share the channel's locks, so each begins to wait only once.
+    let mut stopped = pin!(async { drop(stops.wait_for(Option::is_some).await) });
     let mut has_stopped = false;
     let key = link.key();
     let greeting_deadline = after(time::now(), server.options.greeting_timeout);
@@ -145,7 +147,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
                 Event::LinkIo(result)
             }
             (number, outcome) = poll_fn(|cx| running.poll_next(cx)) => Event::Answered(number, outcome),
-            _ = stopped.wait_for(Option::is_some), if !has_stopped => Event::NodeStopped,
+            () = &mut stopped, if !has_stopped => Event::NodeStopped,
             () = &mut tick, if needs_ticks => Event::Tick,
             () = wait_until(limit) => Event::TimedOut,
         };

@@ -159,6 +159,12 @@ impl Cursor {
         }
     }
 
+    fn forget_before(&mut self, offset: u64) {
+        let start = self.hasher.len() - self.window.len() as u64;
+        let passed = offset.saturating_sub(start).min(self.window.len() as u64);
+        self.window.advance(passed as usize);
+    }
+
     fn slice(&mut self, offset: u64, len: usize) -> ViewReply {
         if offset >= self.hasher.len() {
             return ViewReply::End(Total::of(&self.hasher));
@@ -221,6 +227,8 @@ impl ViewReader {
 
 impl SnapshotReader for ViewReader {
     fn read_at(&mut self, offset: u64, bytes_max: usize) -> Result<Bytes, StorageError> {
+        // Only a peer asks for bytes again, and keeping them would copy each byte once more.
+        self.view.cursor.lock().forget_before(offset);
         if let ViewReply::Bytes(bytes) = self.wait_for(offset, bytes_max)? {
             let end = offset + bytes.len() as u64;
             if end < self.expected.bytes || self.wait_for(end, 1)? == ViewReply::End(self.expected)

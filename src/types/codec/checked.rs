@@ -17,7 +17,7 @@ use super::short_lived;
 
 /// Values up to this size are encoded on the stack.
 const SHORT_LEN: usize = 256;
-/// Values up to this size are allocated once, at their final length.
+/// Values up to this size are encoded there at a second attempt.
 const MEDIUM_LEN: usize = 2048;
 
 /// Encodes `value`, if the bytes decode to the same fields and variants.
@@ -101,22 +101,19 @@ fn write<T: Serialize, R>(
     let refuse = |fault| CodecError(format!("cannot encode `{}`: {fault}", type_name::<T>()));
     let shape = shape::of(value, limits).map_err(refuse)?;
     let mut short = [0; SHORT_LEN];
-    let output = match postcard::to_slice(value, &mut short) {
-        Ok(bytes) => Cow::Borrowed(&*bytes),
-        Err(_) => Cow::Owned(write_long(value).map_err(Fault::new).map_err(refuse)?),
+    let mut medium;
+    let output = if let Ok(bytes) = postcard::to_slice(value, &mut short) {
+        Cow::Borrowed(&*bytes)
+    } else {
+        // Only now, so that short values do not pay for the zeros.
+        medium = [0; MEDIUM_LEN];
+        match postcard::to_slice(value, &mut medium) {
+            Ok(bytes) => Cow::Borrowed(&*bytes),
+            Err(_) => Cow::Owned(postcard::to_stdvec(value).map_err(Fault::new).map_err(refuse)?),
+        }
     };
     check(&output, shape).map_err(refuse)?;
     Ok(then(output))
-}
-
-/// Not inlined, so that short values do not pay for its buffer.
-#[inline(never)]
-fn write_long<T: Serialize>(value: &T) -> postcard::Result<Vec<u8>> {
-    let mut medium = [0; MEDIUM_LEN];
-    match postcard::to_slice(value, &mut medium) {
-        Ok(bytes) => Ok(bytes.to_vec()),
-        Err(_) => postcard::to_stdvec(value),
-    }
 }
 
 /// Checks that `bytes`, encoded from a value of shape `written`, decode to the same shape.

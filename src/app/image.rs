@@ -38,29 +38,37 @@ pub(crate) fn encode<A: App>(state: &A, clock: LogClock) -> io::Result<Vec<u8>> 
     Ok(image)
 }
 
-/// Rewrites the length of the outermost array or map in eight bytes.
+/// Returns the two parts of the image to store for a result of [`encode`]. The length of the
+/// outermost array or map is rewritten in eight bytes.
 #[expect(clippy::big_endian_bytes, reason = "CBOR is big-endian")]
-fn protect(image: &mut Vec<u8>) {
+pub(super) fn protect(image: &Bytes) -> [Bytes; 2] {
     let state = Item(&image[HEADER_LEN..]);
-    let (Header::Array(declared) | Header::Map(declared)) = state.header() else { return };
+    let (Header::Array(declared) | Header::Map(declared)) = state.header() else {
+        return [image.clone(), Bytes::new()];
+    };
     let is_map = matches!(state.header(), Header::Map(_));
     let len = declared.unwrap_or_else(|| state.children().count() / if is_map { 2 } else { 1 });
-    let body_start = image.len() - state.body().len();
 
-    if declared.is_none() {
-        // The end marker of an indefinite length.
-        image.pop();
-    }
-    let first = if is_map { PROTECTED_MAP } else { PROTECTED_ARRAY };
-    image.splice(HEADER_LEN..body_start, [first].into_iter().chain((len as u64).to_be_bytes()));
+    let mut head = image[..HEADER_LEN].to_vec();
+    head.push(if is_map { PROTECTED_MAP } else { PROTECTED_ARRAY });
+    head.extend((len as u64).to_be_bytes());
+
+    let body_start = image.len() - state.body().len();
+    // An indefinite length has an end marker.
+    let body_end = image.len() - usize::from(declared.is_none());
+    [head.into(), image.slice(body_start..body_end)]
 }
 
-/// Checks that the result of [`encode`] restores the state that it was made from, and returns the
-/// image to store.
-pub(crate) fn finish<A: App>(mut image: Vec<u8>) -> io::Result<Bytes> {
-    cbor::verify::<A>(&image[HEADER_LEN..], NESTING_MAX).map_err(invalid)?;
-    protect(&mut image);
-    Ok(image.into())
+/// Checks that the result of [`encode`] restores the state that it was made from.
+pub(super) fn verify<A: App>(image: &[u8]) -> io::Result<()> {
+    cbor::verify::<A>(&image[HEADER_LEN..], NESTING_MAX).map_err(invalid)
+}
+
+/// Verifies the result of [`encode`], and returns the image to store.
+#[cfg(any(test, feature = "sim"))]
+pub(crate) fn finish<A: App>(image: Vec<u8>) -> io::Result<Bytes> {
+    verify::<A>(&image)?;
+    Ok(protect(&image.into()).concat().into())
 }
 
 /// Restores a state. It may lack only the data of `drop_fields` and [`App::REMOVED_FIELDS`].

@@ -3,19 +3,22 @@
 //! # Invariants
 //!
 //! - The clock that the app sees never goes back, and is part of every snapshot.
-//! - A snapshot's stream yields bytes only after they have been decoded once.
+//! - A snapshot's stream ends without an error only after its bytes have been decoded once.
 //! - A failed restore leaves the state as it was.
 
 use core::fmt;
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::future::ready;
+use futures::stream::{self, StreamExt};
 use paxos_core::ids::{LogClock, Slot};
+use tokio::sync::oneshot;
 
 use super::record::LiveState;
 use super::upkeep::{Upkeep, Urgency};
@@ -209,14 +212,10 @@ impl<A: App> StateMachine for Replicated<A> {
         let clock = self.clock;
         let upkeep = Arc::clone(&self.upkeep);
         if let Some(fork) = self.state().fork() {
-            let finish = move || {
-                let image = image::encode(&fork, clock)?;
-                // Commands copy every part that they change for as long as the fork exists.
-                drop(fork);
-                image::finish::<A>(image)
-            };
-            let verified = on_thread(move || upkeep.finish_snapshot(Duration::ZERO, finish));
-            return Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed());
+            // Commands copy every part that they change for as long as the fork exists, so it ends
+            // with this closure.
+            let encode = move || image::encode(&fork, clock);
+            return Ok(verified_stream::<A>(upkeep, Duration::ZERO, encode));
         }
 
         let state = Arc::clone(&self.state);
@@ -228,10 +227,7 @@ impl<A: App> StateMachine for Replicated<A> {
         let (image, cost) = on_thread(encode).await.map_err(SnapshotError::Io)?;
         self.pauses.on_serialized(image.len(), cost);
 
-        let upkeep = Arc::clone(&self.upkeep);
-        let finish = move || image::finish::<A>(image);
-        let verified = on_thread(move || upkeep.finish_snapshot(cost, finish));
-        Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
+        Ok(verified_stream::<A>(Arc::clone(&self.upkeep), cost, move || Ok(image)))
     }
 
     async fn restore(&mut self, at: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
@@ -255,6 +251,29 @@ impl<A: App> StateMachine for Replicated<A> {
         self.changed = at;
         Ok(())
     }
+}
+
+/// Streams the image that `encode` returns while a thread verifies it, so that the node writes it
+/// meanwhile. The node discards what it has written if the stream fails. `spent` is the CPU time
+/// that the snapshot has taken so far.
+fn verified_stream<A: App>(
+    upkeep: Arc<Upkeep>,
+    spent: Duration,
+    encode: impl FnOnce() -> io::Result<Vec<u8>> + Send + 'static,
+) -> SnapshotStream {
+    let (parts_tx, parts_rx) = oneshot::channel();
+    let finish = move || {
+        let image = Bytes::from(encode()?);
+        // The node may have given up the snapshot.
+        let _ = parts_tx.send(image::protect(&image));
+        image::verify::<A>(&image)
+    };
+
+    let verdict = stream::once(on_thread(move || upkeep.finish_snapshot(spent, finish)));
+    let failure = verdict.filter_map(|verdict| ready(verdict.err().map(Err)));
+    // If no parts arrive, the verdict has the cause.
+    let parts = stream::once(parts_rx).flat_map(|parts| stream::iter(parts.unwrap_or_default()));
+    stream::select(failure, parts.flat_map(chunks)).boxed()
 }
 
 fn chunks(image: Bytes) -> SnapshotStream {

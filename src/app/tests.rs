@@ -268,3 +268,29 @@ async fn image_of_many_chunks_restores() {
     copy.restore(Slot::FIRST, store.snapshot().await.unwrap()).await.unwrap();
     assert_eq!(copy.state().values, store.state().values);
 }
+
+/// A state whose decoding waits for the test, and then fails.
+#[derive(Serialize)]
+struct Undecodable;
+
+static DECODING: std::sync::Barrier = std::sync::Barrier::new(2);
+
+impl<'de> Deserialize<'de> for Undecodable {
+    fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        DECODING.wait();
+        Err(serde::de::Error::custom("undecodable"))
+    }
+}
+
+#[tokio::test]
+async fn image_is_streamed_during_its_verification_and_ends_with_the_verdict() {
+    let machine = Replicated::new(image::tests::State(Undecodable));
+    let mut image = machine.snapshot().await.unwrap();
+    let whole = tokio::time::timeout(TIMEOUT, image.next()).await.unwrap();
+    assert!(whole.unwrap().unwrap().starts_with(b"PAXOSAPP"));
+    assert!(futures::poll!(image.next()).is_pending());
+
+    DECODING.wait();
+    let error = image.next().await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("undecodable"), "{error}");
+}

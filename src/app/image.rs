@@ -129,6 +129,10 @@ fn check_dropped<T: Serialize + DeserializeOwned>(
     state: &T,
     allowed: &[String],
 ) -> io::Result<()> {
+    if cbor::has_content_of(state, encoded, cbor::STORED_NESTING_MAX) {
+        return Ok(());
+    }
+
     let losses = loss::dropped(encoded, state, allowed, cbor::STORED_NESTING_MAX);
     let losses = losses.map_err(invalid)?;
     if losses.is_empty() {

@@ -29,6 +29,7 @@ use core::fmt;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::comparison::has_content_of;
 use self::comparison::has_parts_of;
 use self::item::Item;
 use self::writer::Form;

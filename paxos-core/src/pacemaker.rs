@@ -392,9 +392,10 @@ impl Pacemaker {
     }
 
     /// Returns whether the heartbeat is overdue by more than an election timeout. The process was
-    /// then paused, and its view of the peers is stale. Rule E5.
+    /// then paused, and its view of the peers is stale, if it has any. Rule E5.
     pub(crate) fn was_paused(&self, now: Time) -> bool {
-        self.deadline(Timer::Heartbeat).is_some_and(|due| now.since(due) > self.election_timeout)
+        let is_overdue = |due| now.since(due) > self.election_timeout;
+        self.deadline(Timer::Heartbeat).is_some_and(is_overdue) && !self.peers.is_empty()
     }
 
     /// Returns a random duration below `bound`, using splitmix64 (Steele, Lea, Flood).

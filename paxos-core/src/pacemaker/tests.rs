@@ -76,6 +76,7 @@ fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
 fn heartbeat_overdue_by_an_election_timeout_is_a_pause() {
     let pacemaker = start(&three());
     assert_eq!([500, 501].map(|now| pacemaker.was_paused(at(now))), [false, true]);
+    assert!(!start(&Membership::voters_only([OWN]).unwrap()).was_paused(at(501)));
 }
 
 #[test]

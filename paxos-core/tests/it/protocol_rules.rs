@@ -742,7 +742,7 @@ fn e4_leader_steps_down_when_disconnected_or_disk_stalls() {
 }
 
 /// **E5** A replica that detects that it was paused restarts its election timer and does not
-/// campaign.
+/// campaign. This does not apply to a replica without peers, which has no leader to disturb.
 #[test]
 fn e5_paused_replica_does_not_campaign() {
     let mut harness = Harness::new(1, 1);

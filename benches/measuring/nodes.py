@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator
+from statistics import fmean
 from typing import Any
 
 from . import libraries
@@ -188,8 +189,10 @@ def distance() -> Iterator[Row]:
 
 def failover() -> Iterator[Row]:
     def silence(count: int) -> Load:
-        arguments = f"{NODE} --fault kill-leader --clients {count} --warm-up 0.1 --seconds 2"
-        return lambda build: Figure(report(build, arguments)["dip"]["silence_ms"])
+        # The silence depends on the time since the last heartbeat, so the faults cover its interval.
+        arguments = f"{NODE} --fault kill-leader --clients {count} --seconds 2"
+        runs = [f"{arguments} --warm-up {millis / 1000}" for millis in range(100, 200, 25)]
+        return lambda build: Figure(fmean(report(build, run)["dip"]["silence_ms"] for run in runs))
 
     timeout = limit("the election timeout", 750, 1)
     for count in ENDS:

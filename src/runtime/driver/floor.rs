@@ -86,6 +86,8 @@ impl Driver {
             Box::new(Ascent::Saving { floor, request: None, retry: Retry::new(RETRY_AFTER) })
         };
         self.ascent = reached.ok().map(saving);
+        // The rate limit protects commands, and a node is not ready before its main group leads.
+        self.snapshots.set_paced(self.env.is_hosted || reached.is_err());
 
         if let Err(cause) = reached {
             tracing::warn!(
@@ -101,6 +103,7 @@ impl Driver {
             self.log.on_installed(meta.slot);
             self.log.on_applied(&self.env, &mut self.replica, now);
             self.env.mark_status_changed();
+            self.snapshots.set_paced(true);
             self.ascent = None;
         }
     }

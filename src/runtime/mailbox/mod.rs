@@ -326,6 +326,8 @@ pub(crate) enum SnapshotJob {
         head: Bytes,
         image: Image,
         expected_bytes: Option<u64>,
+        /// Whether the rate limit applies.
+        is_paced: bool,
     },
     /// Stores this head as a shallow snapshot.
     SaveShallow(SnapshotMeta, Bytes),

@@ -10,6 +10,7 @@ use paxos::{App, AppNode, Context, TableApp, TestCluster};
 use paxos_env::fs;
 use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 /// Answers each command with its slot and the next id.
 #[derive(Default, Deserialize, Serialize)]
@@ -82,6 +83,42 @@ fn two_restores_of_one_backup_repeat_no_number_and_end_earlier_streams() {
                 assert!(matches!(resumed, Err(StreamEnd::Trimmed { .. })), "{resumed:?}");
             }
         }
+    });
+}
+
+/// Grows by several chunks of an image with each command.
+#[derive(Default, Deserialize, Serialize)]
+struct Growing(String);
+
+impl App for Growing {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, (): ()) {
+        self.0 += &"x".repeat(2 << 20);
+    }
+}
+
+#[test]
+fn only_the_snapshot_of_the_floor_is_written_without_the_rate_limit() {
+    simulate(async {
+        let mut cluster = TestCluster::new(1).unwrap();
+        let scratch = Scratch::new();
+        let file = scratch.path().join("backup");
+        let nodes = cluster.start(Growing::default).await.unwrap();
+        nodes[0].execute(()).await.unwrap();
+        nodes[0].node().unwrap().export(&file).await.unwrap();
+        wipe(&cluster, &[0]).await;
+        let address = &cluster.settings(0).peers[0];
+        paxos::service::restore(&Backup::open(&file).unwrap(), &cluster.dir(0), address).unwrap();
+
+        cluster.settings_mut().node.snapshot_write_bytes_per_second = 16 << 10;
+        let patience = std::time::Duration::from_secs(10);
+        let nodes = timeout(patience, cluster.start(Growing::default)).await.unwrap().unwrap();
+
+        nodes[0].execute(()).await.unwrap();
+        let node = nodes[0].node().unwrap();
+        assert!(timeout(patience, node.snapshot()).await.is_err());
     });
 }
 

@@ -105,7 +105,13 @@ impl Snapshots {
                 let head = head.encode();
                 let job = match &mut self.on_disk {
                     Some(on_disk) => on_disk.build(meta, head, image),
-                    None => SnapshotJob::Make { meta, head, image, expected_bytes: None },
+                    None => SnapshotJob::Make {
+                        meta,
+                        head,
+                        image,
+                        expected_bytes: None,
+                        is_paced: self.maker.is_paced,
+                    },
                 };
                 self.submit_snapshot_job(job);
             }
@@ -176,6 +182,11 @@ impl Snapshots {
             env.shared.problems.clear(SNAPSHOT_FAILED);
         }
         env.mark_status_changed();
+    }
+
+    /// Sets whether the rate limit applies to the following images of a state in memory.
+    pub(crate) fn set_paced(&mut self, is_paced: bool) {
+        self.maker.is_paced = is_paced;
     }
 
     /// Replaces the warning about a failed snapshot, for a replica that cannot lead without one (B13).

@@ -91,6 +91,7 @@ struct Maker {
     cost: Duration,
     failed: Option<String>,
     made: u64,
+    is_paced: bool,
 }
 
 impl Maker {
@@ -106,6 +107,7 @@ impl Maker {
             cost: Duration::ZERO,
             failed: None,
             made: 0,
+            is_paced: true,
         }
     }
 

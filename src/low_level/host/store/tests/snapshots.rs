@@ -31,6 +31,7 @@ impl Making {
             head: Bytes::new(),
             image: Image(image),
             expected_bytes: None,
+            is_paced: true,
         };
         init.jobs_tx.as_ref().unwrap().push(job);
         Self { init, events, end }

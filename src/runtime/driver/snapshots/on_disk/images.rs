@@ -52,7 +52,13 @@ impl OnDisk {
             chunk
         });
         let image = Image(chunks.boxed());
-        SnapshotJob::Make { meta, head, image, expected_bytes: Some(self.state_bytes) }
+        SnapshotJob::Make {
+            meta,
+            head,
+            image,
+            expected_bytes: Some(self.state_bytes),
+            is_paced: true,
+        }
     }
 
     pub(in super::super) fn queue_backup(&mut self, includes: Slot, request: OpenRequest) {

@@ -81,9 +81,9 @@ fn requests_arrive_once_and_in_order_however_they_are_taken() {
             random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
             let max = (random >> 61) as usize;
             if max > 2 {
-                let wakes = count() + usize::from(core::mem::take(&mut is_waiting));
+                let expected = count() + usize::from(core::mem::take(&mut is_waiting));
                 assert!(sender.send(sent));
-                assert_eq!(count(), wakes, "seed {seed}");
+                assert_eq!(count(), expected, "seed {seed}");
                 sent += 1;
             } else {
                 let before = arrived.len();

@@ -198,7 +198,7 @@ impl<'a> Scan<'a> {
         match &mut self.bounds[end as usize] {
             Bound::Excluded(passed) => key.clone_into(passed),
             bound @ (Bound::Included(_) | Bound::Unbounded) => {
-                *bound = Bound::Excluded(key.to_vec())
+                *bound = Bound::Excluded(key.to_vec());
             }
         }
     }

@@ -104,7 +104,10 @@ def setting(build: Build, found: dict[str, str]) -> str:
     machine = f"{len(os.sched_getaffinity(0))} cores of {models[0] if models else 'one machine'}"
     rounds = build.options.rounds
     runs = "one run" if rounds == 1 else f"the median of {rounds} runs"
-    return f"{release}, on {machine}. Most figures are {runs} of {number(build.seconds)} s."
+    text = f"{release}, on {machine}. Most figures are {runs} of {number(build.seconds)} s."
+    if (shrink := build.options.shrink) > 1:
+        text += f" The states are {shrink} times smaller than their rows say."
+    return text
 
 
 def replace_part(page: Path, text: str) -> None:

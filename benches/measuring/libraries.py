@@ -9,7 +9,7 @@ from .rows import Figure, Load, Reference, Row, Section, clients
 # The packages pin these versions.
 HIQLITE = "hiqlite 0.15.3"
 OMNIPAXOS = "omnipaxos 0.2.4"
-OPENRAFT = "openraft 0.10.0-alpha.37"
+OPENRAFT = "openraft 0.10.2"
 
 
 def hiqlite(arguments: str, entries: int) -> Reference:

@@ -90,7 +90,7 @@ pub(crate) fn measure(quick: bool) {
         |name, is_peer, rate| Contender { name, is_peer, durability: "no, memory", rate };
     let contenders = [
         contender("this library", true, rate::<our_nodes::Three>),
-        contender("openraft 0.10.0-alpha.37", true, rate::<openraft_nodes::Three>),
+        contender("openraft 0.10.2", true, rate::<openraft_nodes::Three>),
         contender("a task that replies, and no library", false, rate::<bare_task::BareTask>),
     ];
     let works = [(1, 1), (64, 1), (1024, 1), (4096, 1), (4096, 4), (1024, 64)];

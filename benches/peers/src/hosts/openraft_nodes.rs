@@ -18,11 +18,12 @@ use openraft::alias::{
 };
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder, leader_id_adv};
+use openraft::impls::{
+    BoxedErrorSource, ChangeMembers, InlineBatch, Membership, OneshotResponder, leader_id_adv,
+};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse, WriteOption,
 };
 use openraft::storage::{
     EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
@@ -54,7 +55,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = leader_id_adv::LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Empty, u64, ()>;
+    type Membership = Membership<u64, ()>;
+    type MembershipEdit = ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<Empty, Self::Membership>;
     type Entry = DefaultEntryOf<Self>;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
@@ -269,7 +272,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, Failed> {
+    ) -> Result<AppendResult<Types>, Failed> {
         let answer = self.node()?.append_entries(request).await;
         answer.map_err(|error| unreachable(&error).into())
     }
@@ -278,7 +281,7 @@ impl RaftNetworkV2<Types> for Link {
         &'s mut self,
         requests: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, Failed>>, Failed>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, Failed>>, Failed>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -351,8 +354,10 @@ impl Nodes for Three {
             return;
         }
         let requests = std::iter::repeat_n(Empty, commands);
-        let mut replies =
-            node.client_write_many(requests).await.expect("the benchmark has no faults");
+        let mut replies = node
+            .client_write_many(requests, WriteOption::default())
+            .await
+            .expect("the benchmark has no faults");
         while let Some(reply) = replies.try_next().await.expect("the benchmark has no faults") {
             reply.expect("the benchmark has no faults");
         }

@@ -41,9 +41,9 @@ impl Server {
     /// Stores the state durably: writes a new file, fsyncs it and renames it over the old one.
     fn store(&self, state: &Remembered<u64>) -> io::Result<()> {
         let words = |ballot: Ballot| format!("{} {} ", ballot.round(), ballot.leader().number());
-        let promised = state.promised.map(words).unwrap_or_default();
+        let promised = state.promised.map_or_default(words);
         let vote = |(ballot, value)| format!("{}{value}", words(ballot));
-        let text = promised + &state.accepted.map(vote).unwrap_or_default();
+        let text = promised + &state.accepted.map_or_default(vote);
         let new = self.path.with_extension("new");
         let mut file = fs::File::create(&new)?;
         file.write_all(text.as_bytes())?;

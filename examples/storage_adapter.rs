@@ -15,7 +15,7 @@ use paxos::operations::backup::Backup;
 use paxos::service::RestoreOrder;
 use paxos::storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
 use paxos::types::error::StorageError;
-use redb::{Database, ReadableDatabase as _, TableDefinition, TableError};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError};
 use tempfile::TempDir;
 
 const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");

@@ -59,8 +59,8 @@ impl Store {
 
     /// Returns the applied slot and the digest.
     pub(crate) fn progress(&self) -> Result<(Slot, u128)> {
-        let row = self.0.begin_read()?.open_table(PROGRESS)?.get(0)?;
-        let (applied, digest) = row.map(|row| row.value()).unwrap_or_default();
+        let row = self.0.begin_read()?.open_table(PROGRESS)?.get_owned(0)?;
+        let (applied, digest) = row.map_or_default(|row| row.value());
         Ok((Slot::new(applied), digest))
     }
 
@@ -95,7 +95,7 @@ impl Store {
             Query::Times(number) => Ok(deposits.get(number)?.map_or(0, |times| times.value())),
             Query::Count => Ok(deposits.len()?),
             Query::Total => {
-                let mut rows = read.open_table(ACCOUNTS)?.range(0..)?;
+                let mut rows = read.open_table(ACCOUNTS)?.range_owned(..)?;
                 rows.try_fold(0, |sum: u64, row| Ok(sum.saturating_add(row?.1.value())))
             }
         }
@@ -105,12 +105,12 @@ impl Store {
     pub(crate) fn export(&self) -> Result<impl Iterator<Item = Result<Bytes>> + Send + use<>> {
         let read = self.0.begin_read()?;
         let numbers = |tag, table: TableDefinition<u64, u64>| {
-            let rows = read.open_table(table)?.range(0..)?;
+            let rows = read.open_table(table)?.range_owned(..)?;
             Result::Ok(rows.map(move |row| {
                 row.map(|(key, value)| encode(tag, key.value(), value.value(), &[]))
             }))
         };
-        let receipts = read.open_table(RECEIPTS)?.range(0..)?;
+        let receipts = read.open_table(RECEIPTS)?.range_owned(..)?;
         let receipts =
             receipts.map(|row| row.map(|(key, bytes)| encode_receipt(key.value(), bytes.value())));
 
@@ -149,7 +149,7 @@ fn commit(
     change: impl FnOnce(&mut Tables<'_>) -> Result<()>,
 ) -> Result<u128> {
     let mut progress = write.open_table(PROGRESS)?;
-    let (applied, digest) = progress.get(0)?.map(|row| row.value()).unwrap_or_default();
+    let (applied, digest) = progress.get(0)?.map_or_default(|row| row.value());
     let numbers = [write.open_table(ACCOUNTS)?, write.open_table(DEPOSITS)?];
     let mut tables = Tables { numbers, receipts: write.open_table(RECEIPTS)?, digest };
     change(&mut tables)?;

@@ -1,7 +1,6 @@
 //! A carrier over gRPC, which is one more service of a tonic server. It also needs [`Names`].
 //! The library's mutual TLS runs inside each call, so the service checks no credentials.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -101,10 +100,10 @@ impl tonic::server::NamedService for GrpcCarrier {
 
 impl tower::Service<http::Request<Body>> for GrpcCarrier {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

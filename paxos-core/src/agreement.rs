@@ -75,7 +75,7 @@ impl MembershipDigest {
     pub fn to_bytes(self) -> [u8; 6] {
         let mut bytes = [0; 6];
         let words = [self.members, self.quorums, self.window];
-        for (place, word) in bytes.chunks_exact_mut(2).zip(words) {
+        for (place, word) in bytes.as_chunks_mut::<2>().0.iter_mut().zip(words) {
             place.copy_from_slice(&word.to_le_bytes());
         }
         bytes

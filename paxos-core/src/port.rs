@@ -134,7 +134,7 @@ impl fmt::Display for StorageError {
                 )
             }
             Self::AlreadyOpen { path, holder } => {
-                let holder = holder.map(|process| format!(" (pid {process})")).unwrap_or_default();
+                let holder = holder.map_or_default(|process| format!(" (pid {process})"));
                 write!(
                     f,
                     "{} is in use by another replica process{holder}: stop that one first",

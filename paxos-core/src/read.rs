@@ -96,7 +96,7 @@ impl Reads {
             let missing = asked.all_voters().without(confirmed);
             missing.iter().map(|place| asked.voters()[place].id).collect::<Vec<_>>()
         };
-        self.open.as_ref().map(voters).unwrap_or_default().into_iter()
+        self.open.as_ref().map_or_default(voters).into_iter()
     }
 
     /// Starts a round for all pending reads and returns its number. Rule R2.

@@ -15,10 +15,8 @@ pub mod time;
 /// Returns whether this thread is running a simulated process.
 #[inline]
 pub fn is_simulated() -> bool {
-    #[cfg(feature = "sim")]
-    if sim::current().is_some() {
-        return true;
+    cfg_select! {
+        feature = "sim" => sim::current().is_some(),
+        _ => false,
     }
-
-    false
 }

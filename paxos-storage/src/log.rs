@@ -356,7 +356,7 @@ impl<F: FileSystem> Log<F> {
 
     /// Estimates the cumulative log size of a group's committed slots, about every `step` bytes.
     pub(crate) fn bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        self.groups.get(&group).map(|group| group.bytes(&self.segments, step)).unwrap_or_default()
+        self.groups.get(&group).map_or_default(|group| group.bytes(&self.segments, step))
     }
 
     /// Starts background work that creates spares and removes surplus files. Called at startup and

@@ -185,7 +185,7 @@ impl Storage for MemoryStorage {
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        self.log().groups.get(&group).map(|group| group.marks(step)).unwrap_or_default()
+        self.log().groups.get(&group).map_or_default(|group| group.marks(step))
     }
 
     fn blocking(&self) -> Blocking {

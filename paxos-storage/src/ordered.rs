@@ -82,7 +82,7 @@ impl Storage for OrderedStorage {
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
-        running(&self.log).map(|log| log.sizes(group, step)).unwrap_or_default()
+        running(&self.log).map_or_default(|log| log.sizes(group, step))
     }
 
     fn blocking(&self) -> Blocking {
@@ -107,7 +107,7 @@ impl Storage for OrderedStorage {
     }
 
     fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
-        running(&self.log).map(|log| log.groups_to_trim(bytes_max)).unwrap_or_default()
+        running(&self.log).map_or_default(|log| log.groups_to_trim(bytes_max))
     }
 
     fn ordered_store(&mut self) -> Option<&mut dyn OrderedStore> {

@@ -255,7 +255,7 @@ impl Storage for GroupLog {
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
         let shared = self.state.shared();
-        shared.map(|shared| shared.storage.log_bytes(group, step)).unwrap_or_default()
+        shared.map_or_default(|shared| shared.storage.log_bytes(group, step))
     }
 
     fn blocking(&self) -> Blocking {

@@ -21,7 +21,7 @@ const GROUP_MAX: usize = 16 * 1024;
 const LARGE_FIRST: usize = 64 * 1024;
 
 /// The frames that have arrived together.
-pub(crate) type Received = SmallVec<[(Channel, Bytes); 1]>;
+pub(crate) type Received = SmallVec<(Channel, Bytes), 1>;
 
 #[derive(Debug)]
 pub(crate) struct Assembler {

@@ -45,7 +45,7 @@ struct Name {
 
 impl Name {
     fn finish(&mut self, found: io::Result<Vec<SocketAddr>>) {
-        let took = self.began.take().map(time::since).unwrap_or_default();
+        let took = self.began.take().map_or_default(time::since);
         self.last = Some((time::now(), took));
 
         self.has_failed = found.is_err();

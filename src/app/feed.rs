@@ -116,7 +116,7 @@ fn append<C, E: Serialize + DeserializeOwned>(
     let is_last = position.slot > slot;
     let clock = clock.millis();
     let header = Header { slot: slot.number(), index, is_last, clock, is_error, event_bytes };
-    *records = postcard::to_extend(&header, core::mem::take(records)).expect("numbers encode");
+    postcard::to_extend(&header, records).expect("numbers encode");
     records.extend_from_slice(&event);
     Ok(())
 }

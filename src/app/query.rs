@@ -177,7 +177,7 @@ mod tests {
     fn ask(node: impl Fn(&[u8]) -> Result<Vec<u8>, CodecError>) -> (Option<u64>, Vec<Vec<u8>>) {
         let requests = RefCell::new(Vec::new());
         let send = |read: Read<u64>| {
-            let frame = postcard::to_stdvec(&read).expect("the read is remote");
+            let frame = postcard::to_vec(&read).expect("the read is remote");
             let bytes: &[u8] = postcard::from_bytes(&frame).expect("it is a byte string");
             requests.borrow_mut().push(bytes.to_vec());
             assert!(requests.borrow().len() < 10, "the client keeps asking");

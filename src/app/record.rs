@@ -31,7 +31,7 @@ pub(crate) fn of<A: App>(state: &A) -> Result<Vec<u8>, CodecError> {
 }
 
 fn of_hashed<A: App>(state: &A, fingerprint: &Fingerprint) -> Result<Vec<u8>, CodecError> {
-    let mut record = postcard::to_stdvec(fingerprint).expect("a fingerprint is plain data");
+    let mut record = postcard::to_vec(fingerprint).expect("a fingerprint is plain data");
     cbor::append(state, NESTING_MAX, &mut record).map(|()| record)
 }
 

@@ -210,7 +210,7 @@ mod tests {
         let problem = Problem::warning("a", "secret", "wait");
         assert_eq!(problem.without_data().cause, "secret");
 
-        let bytes = postcard::to_stdvec(&problem).expect("it encodes");
+        let bytes = postcard::to_vec(&problem).expect("it encodes");
         assert_eq!(bytes, b"\x01a\x01\x06secret\x04wait");
         let decoded: Problem = postcard::from_bytes(&bytes).expect("it decodes");
         for private in [decoded, problem.quoting_data()] {

@@ -127,7 +127,7 @@ mod tests {
             total.join(&shard);
         }
 
-        let intervals = total.finish(Duration::from_secs(86_400));
+        let intervals = total.finish(Duration::from_hours(24));
         assert!((INTERVALS_MAX / 2..=INTERVALS_MAX).contains(&intervals.len()));
         let rates: f64 = intervals.iter().map(|interval| interval.answers_per_second).sum();
         assert!((rates * intervals[0].seconds - 3070.0).abs() < 0.01);

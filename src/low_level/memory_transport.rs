@@ -412,7 +412,7 @@ impl Transport for MemoryTransport {
     fn counters(&self) -> TransportCounters {
         let state = self.network.lock();
         let end = state.ends.get(&self.replica);
-        end.map(|end| end.counters).unwrap_or_default()
+        end.map_or_default(|end| end.counters)
     }
 }
 

@@ -259,7 +259,7 @@ impl Default for Settings {
             voters_max: VOTERS_MAX,
             remove_after: None,
             livez_stall: None,
-            scrub_interval: Some(Duration::from_secs(6 * 3600)),
+            scrub_interval: Some(Duration::from_hours(6)),
             scrub_bytes_per_second: 8 << 20,
             codec: Codec::default(),
             drop_fields: Vec::new(),

@@ -12,7 +12,7 @@ use super::error::quoted;
 use super::{AdminSocket, Codec};
 
 /// Ten years, which any clock can add without overflow.
-const DURATION_MAX: Duration = Duration::from_secs(3653 * 86_400);
+const DURATION_MAX: Duration = Duration::from_hours(3653 * 24);
 
 /// A value from any source. It has no `Debug`, because it may hold a secret.
 pub(super) enum Value {

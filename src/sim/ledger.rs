@@ -634,7 +634,7 @@ fn number_of(payload: &Bytes) -> Option<u64> {
 
 /// Serializes a reply for comparison.
 fn encoded<T: serde::Serialize>(reply: &T) -> Vec<u8> {
-    postcard::to_stdvec(reply).unwrap_or_else(|error| error.to_string().into_bytes())
+    postcard::to_vec(reply).unwrap_or_else(|error| error.to_string().into_bytes())
 }
 
 /// A codec that prefixes the user's encoding with the command's number.

@@ -254,7 +254,7 @@ impl<A: TableApp> StateMachine for TablesInMemory<A> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        let image = postcard::to_stdvec(&self.applied).map_err(io::Error::other);
+        let image = postcard::to_vec(&self.applied).map_err(io::Error::other);
         Ok(stream::iter([image.map(Into::into)]).boxed())
     }
 

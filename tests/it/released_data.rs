@@ -22,7 +22,7 @@ const EARLY: SessionId = SessionId::new(1);
 const LATE: SessionId = SessionId::new(2);
 const CLOSED: SessionId = SessionId::new(3);
 /// A thousand years, so that the fixture's sessions are still open.
-const SESSION_TTL: Duration = Duration::from_secs(1000 * 365 * 24 * 3600);
+const SESSION_TTL: Duration = Duration::from_hours(1000 * 365 * 24);
 
 /// A list of lines. Appending one returns the new length.
 #[derive(Default)]

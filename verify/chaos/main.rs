@@ -80,7 +80,7 @@ fn main() -> ExitCode {
             run(&options, seed_of(&options)).unwrap_or_else(|error| fail(&error))
         }
         Err(error) => {
-            fail(&error);
+            let _failure = fail(&error);
             ExitCode::from(EXIT_USAGE)
         }
     }

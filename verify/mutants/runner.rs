@@ -16,7 +16,7 @@ use crate::process::{self, Ended};
 use crate::schemata::VARIABLE;
 
 /// Timeouts, which only a hung build or layer reaches.
-const BUILD_LIMIT: Duration = Duration::from_secs(900);
+const BUILD_LIMIT: Duration = Duration::from_mins(15);
 const RUN_LIMIT: Duration = Duration::from_secs(240);
 /// The timeout for listing a program's tests.
 const LIST_LIMIT: Duration = Duration::from_secs(20);
@@ -219,7 +219,7 @@ impl Runner {
                         return seen;
                     }
                 }
-                let known = run.known.map(|known| built.find(known)).unwrap_or_default();
+                let known = run.known.map_or_default(|known| built.find(known));
                 self.tests(&tests, &programs, &known)
             }
         }

@@ -258,7 +258,7 @@ mod tests {
             let text = format!("simulate --commands 10 --replicas-max 3 --block 2 --seeds {seeds}");
             let arguments = crate::arguments::parse(words(&text).into_iter());
             let arguments = arguments.expect("the arguments are valid");
-            run_blocks(&path, &arguments).expect("the ledger can be written");
+            let _status = run_blocks(&path, &arguments).expect("the ledger can be written");
             fs::read_to_string(&path).expect("the ledger file exists")
         };
         let ledger = run("3");

@@ -104,7 +104,7 @@ impl StateMachine for Store {
             image.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
         }
         self.values.clear();
-        for pair in image.chunks_exact(PAIR_LEN) {
+        for pair in image.as_chunks::<PAIR_LEN>().0 {
             let value = pair[1..].try_into().expect("a value has eight bytes");
             self.values.insert(pair[0], u64::from_le_bytes(value));
         }

@@ -3,7 +3,6 @@
 
 use std::env;
 use std::net::UdpSocket;
-use std::path::PathBuf;
 
 use testkit::{PATIENCE, Servers, find_program, in_child_process, retry_within};
 
@@ -13,17 +12,12 @@ const WITH_CARRIER: &str = "grpc serve";
 const WITHOUT_CARRIER: &str = "grpc serve --no-carrier";
 const UDP_RULE: &str = "pref 1 ipproto udp prohibit";
 
-/// Returns the directory of this build's programs.
-fn profile() -> PathBuf {
-    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
-}
-
 /// Returns true inside the namespace. Outside, runs the current test in it and returns false.
 fn in_namespace() -> bool {
     // The child's environment is cleared, and cargo needs the user's.
     if env::var_os("CARGO").is_some() {
         // With an example, cargo selects the tests' features, and builds no library again.
-        let mut cargo = testkit::cargo_build(&profile());
+        let mut cargo = testkit::cargo_build(&testkit::profile());
         cargo.args(["--bin", "paxosctl", "--example", "grpc"]);
         assert!(cargo.status().unwrap().success());
     }
@@ -70,7 +64,7 @@ impl Cluster {
     /// Repeats `paxosctl` on a node until it succeeds, with an output that satisfies `is_done`.
     fn repeat(&self, index: usize, arguments: &[&str], is_done: impl Fn(&str) -> bool) -> String {
         let outcome = retry_within(PATIENCE, || {
-            let mut paxosctl = testkit::command(profile().join("paxosctl"));
+            let mut paxosctl = testkit::command(testkit::profile().join("paxosctl"));
             let output = paxosctl.args(arguments).arg(self.nodes.dir(index)).output().unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             if output.status.success() && is_done(&text) { Ok(text) } else { Err(text) }

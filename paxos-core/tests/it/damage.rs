@@ -189,7 +189,7 @@ fn x3_lost_value_is_fetched_before_anything_is_promised() {
         harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(6));
         harness.pass(HEARTBEAT);
     }
-    assert!(harness.replica.role() == Role::Follower);
+    assert_eq!(harness.replica.role(), Role::Follower);
     let asked = harness.sent_of(|body| if let Body::Fetch(f) = body { Some(*f) } else { None });
     assert_eq!(asked[0], Fetch { from: slot(3), through: slot(4) });
     harness.loads.clear();

@@ -59,7 +59,7 @@ impl Image {
             State::Full(meta) => (2, Some(meta)),
             State::Shallow(meta) => (3, Some(meta)),
         };
-        let meta = meta.map(encode_snapshot_meta).unwrap_or_default();
+        let meta = meta.map_or_default(encode_snapshot_meta);
         records.put(self.key, &[tag, self.bytes], &meta);
     }
 

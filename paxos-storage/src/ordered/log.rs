@@ -246,7 +246,7 @@ impl Log {
     }
 
     pub(super) fn progress(&self, group: GroupId) -> Progress {
-        self.groups.get(&group).map(|group| group.progress).unwrap_or_default()
+        self.groups.get(&group).map_or_default(|group| group.progress)
     }
 
     /// Returns committed slots with the cumulative size of their values, about `step` bytes apart.

@@ -187,8 +187,8 @@ impl fmt::Display for Entry {
             }
         };
 
-        let slot = slot_of(head).map(|slot| slot.to_string()).unwrap_or_default();
-        let ballot = head.ballot().map(|ballot| ballot.to_string()).unwrap_or_default();
+        let slot = slot_of(head).map_or_default(|slot| slot.to_string());
+        let ballot = head.ballot().map_or_default(|ballot| ballot.to_string());
         let mark = if *mended { '!' } else { ' ' };
         let line = format!(
             "{mark} {:>8}  {segment:>7}  {:<8}  {:<10}  {slot:<8}  {ballot:<8}  {:<5}  {}",
@@ -196,7 +196,7 @@ impl fmt::Display for Entry {
             self.offset,
             word(head.kind),
             payload.len(),
-            content(head, payload).map(|content| content.words()).unwrap_or_default()
+            content(head, payload).map_or_default(|content| content.words())
         );
         f.write_str(line.trim_end())?;
         if *mended { f.write_str(" (DAMAGED: one bit is wrong)") } else { Ok(()) }
@@ -270,7 +270,7 @@ impl Content {
                 let commands = batch.commands();
                 let first = commands.iter().find(|command| !command.payload.is_empty());
                 let group = first.is_some_and(|first| first.is_group);
-                let first = first.map(|command| &command.payload[..]).unwrap_or_default();
+                let first = first.map_or_default(|command| &command.payload[..]);
                 let shown = &first[..first.len().min(SHOWN_BYTES_MAX)];
                 let more = if shown.len() < first.len() { "..." } else { "" };
                 let count = match commands.len() {

@@ -90,7 +90,7 @@ pub(super) const fn word(kind: Kind) -> &'static str {
 /// Describes the contents of a record.
 pub(super) fn memory(head: &RecordHead) -> String {
     let slot = head.slot;
-    let ballot = head.ballot().map(|ballot| ballot.to_string()).unwrap_or_default();
+    let ballot = head.ballot().map_or_default(|ballot| ballot.to_string());
     match head.kind {
         Kind::Promised => format!("the promise of ballot {ballot}"),
         Kind::Accepted => format!("the vote for slot {slot} at ballot {ballot}"),

@@ -114,7 +114,7 @@ pub(crate) fn read<F: FileSystem>(
     let of_group = |(group, trimmed): (&GroupId, &Slot)| {
         let reading =
             Reading { fs, dir, owner, group: *group, images: &images, damage: Vec::new() };
-        let names = manifests.get(group).map(Vec::as_slice).unwrap_or_default();
+        let names = manifests.get(group).map_or_default(Vec::as_slice);
         Ok((*group, Inventory { next, ..reading.read(names, *trimmed)? }))
     };
     trimmed.iter().map(of_group).collect()

@@ -1,6 +1,7 @@
 //! A misbehaving peer for tests. It builds connections directly from the format specifications,
 //! with arbitrary keys and bytes.
 #![allow(dead_code, reason = "the wrong-key helpers are unused without TLS")]
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
 use std::io::Write as _;
 use std::net::SocketAddr;

@@ -135,9 +135,9 @@ async fn expiry_is_announced(log: &Log) {
     let ca = Ca::new("ca");
     let mut seat = Seat::new(1);
     let members = membership(vec![Member { keys: Vec::new(), ..seat.member.clone() }]);
-    let tomorrow = SystemTime::now() + Duration::from_secs(24 * 3600);
+    let tomorrow = SystemTime::now() + Duration::from_hours(24);
     let identity = ca.issue_with(&["127.0.0.1"], |params| params.not_after = tomorrow.into());
-    assert!(tomorrow.duration_since(identity.expires_at().unwrap()).unwrap().as_secs() == 0);
+    assert_eq!(tomorrow.duration_since(identity.expires_at().unwrap()).unwrap().as_secs(), 0);
     assert_eq!(Identity::generate().unwrap().expires_at(), None);
     seat.identity = Some(identity);
     let _host = Host::start(seat.options(&members).authority(ca.authority()), life(1));

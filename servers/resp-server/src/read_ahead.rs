@@ -6,7 +6,6 @@
 //! Invariant: these buffers are reserved from the budget, and take only the first half of it.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ impl ReadAhead {
     }
 
     /// Reads for as long as there is room. Never resolves: run it beside a write. Cancel safe.
-    pub(crate) async fn fill(&mut self, reader: &mut Reader) -> Infallible {
+    pub(crate) async fn fill(&mut self, reader: &mut Reader) -> ! {
         tokio::time::sleep(STALL).await;
         // The connection meets the end of the stream, or its error, at its own next read or write.
         self.read_to_end(reader).await;

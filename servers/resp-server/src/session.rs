@@ -117,7 +117,7 @@ impl Session {
         Reply::Verbatim(format!(
             "id={} addr={} name={} db={} user=default resp={} lib-name={} lib-ver={}\n",
             self.id,
-            self.address.map(|address| address.to_string()).unwrap_or_default(),
+            self.address.map_or_default(|address| address.to_string()),
             word(&self.name),
             self.database,
             self.protocol as i64,

@@ -26,12 +26,11 @@ pub fn combine(parts: [u128; 2]) -> u128 {
 /// Mixes in 16 bytes at a time, padding the last block with zeros. The lengths are mixed in first,
 /// so padding cannot be confused with data.
 fn absorb(lanes: &mut [u64; 2], bytes: &[u8]) {
-    let mut pieces = bytes.chunks_exact(16);
-    for piece in &mut pieces {
-        absorb_piece(lanes, piece.try_into().expect("a piece has 16 bytes"));
+    let (pieces, rest) = bytes.as_chunks();
+    for piece in pieces {
+        absorb_piece(lanes, piece);
     }
 
-    let rest = pieces.remainder();
     if !rest.is_empty() {
         let mut piece = [0; 16];
         piece[..rest.len()].copy_from_slice(rest);

@@ -247,7 +247,7 @@ impl Action {
 impl Outcome {
     /// Returns 128 bits of the SHA-256 of its encoding.
     pub fn fingerprint(&self) -> u128 {
-        let encoded = postcard::to_stdvec(self).expect("an outcome can be encoded");
+        let encoded = postcard::to_vec(self).expect("an outcome can be encoded");
         let hash = digest(&SHA256, &encoded);
         u128::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
     }

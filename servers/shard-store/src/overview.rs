@@ -107,7 +107,7 @@ pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool, vitals: &
     let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
     let load = Load { clock_fault, is_draining, led: led.take(REPORTED_MAX).collect() };
-    postcard::to_stdvec(&(load, vitals, WITHOUT_DATA)).expect("a report can be encoded").into()
+    postcard::to_vec(&(load, vitals, WITHOUT_DATA)).expect("a report can be encoded").into()
 }
 
 /// Returns the vitals of the reachable hosts that report them.
@@ -167,7 +167,7 @@ impl Overview {
                 end: span.end.as_deref().map(key::describe),
                 // Release 0.1.2 names its shards only in its load report.
                 leader: leader.or(reported.map(|(host, _)| *host)),
-                voters: placement.as_ref().map(|of| numbers(&of.voters)).unwrap_or_default(),
+                voters: placement.as_ref().map_or_default(|of| numbers(&of.voters)),
                 replicas: placement.as_ref().map_or(0, |of| of.replicas),
                 moving_to: placement.filter(|of| of.is_moving).map(|of| numbers(&of.target)),
                 usage: reported.map(|(_, usage)| *usage),

@@ -325,9 +325,9 @@ impl<'a> Draft<'a> {
                 View::List(_) => Outcome::Kind(Kind::List),
             },
             Action::ListLength => integer(self.list()?.map_or(0, |list| list.len())),
-            Action::Range(first, last) => Outcome::List(
-                self.list()?.map(|list| list.range(*first, *last)).unwrap_or_default(),
-            ),
+            Action::Range(first, last) => {
+                Outcome::List(self.list()?.map_or_default(|list| list.range(*first, *last)))
+            }
             Action::Set(value, when) => integer(self.set(value, *when, Expiry::Never)),
             Action::SetExpiring(value, when, expiry) => integer(self.set(value, *when, *expiry)),
             Action::GetSet(value, when) => self.swap(value, *when, Expiry::Never)?,
@@ -453,7 +453,7 @@ impl<'a> Draft<'a> {
     }
 
     fn push(&mut self, end: End, items: &[Bytes]) -> Result<Outcome, Outcome> {
-        let mut list = self.list()?.map(mem::take).unwrap_or_default();
+        let mut list = self.list()?.map_or_default(mem::take);
         for item in items {
             list.push(end, item.clone());
         }

@@ -35,7 +35,7 @@ const TABLES_CHOICE_REMEDY: &str = "start any absent voter, which may decide bet
     run `paxosctl keep-state` on the node whose state is right";
 
 fn encode(findings: &Findings) -> Vec<u8> {
-    let mut bytes = postcard::to_stdvec(&(VERSION, findings)).expect("findings are plain data");
+    let mut bytes = postcard::to_vec(&(VERSION, findings)).expect("findings are plain data");
     // An earlier release ignores these. Only a suspended replica is outranked.
     bytes.extend(findings.is_suspended.then_some(1));
     bytes.extend(findings.is_outranked.then_some(1));

@@ -165,7 +165,11 @@ impl Store {
 
     /// Hands out a group's recovered state and its journal, once per process. `end` resolves when
     /// the journal has been dropped and its queued writes are done.
-    #[expect(clippy::unused_async, reason = "callers need not know that the state is at hand")]
+    #[expect(
+        clippy::unused_async,
+        clippy::unused_async_trait_impl,
+        reason = "callers need not know that the state is at hand"
+    )]
     pub(crate) async fn attach(
         &self,
         group: GroupId,

@@ -34,7 +34,7 @@ const READ_BYTES: usize = 16 * 1024;
 pub(crate) const GRACE: Duration = Duration::from_millis(150);
 
 /// The cap on timeouts, which keeps `Instant` arithmetic from overflowing.
-const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 86400);
+const TIMEOUT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// Returns `now + time`, without overflowing.
 pub(crate) fn after(now: Instant, time: Duration) -> Instant {

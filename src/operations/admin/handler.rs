@@ -315,7 +315,7 @@ impl Handler {
         StatusReport {
             slow_write,
             build: self.forward.as_ref().and_then(|forward| forward.build()),
-            links: self.forward.as_ref().map(|forward| forward.links()).unwrap_or_default(),
+            links: self.forward.as_ref().map_or_default(|forward| forward.links()),
             forwards: self.forward.is_some(),
             ..StatusReport::of(self.identity, &status, &membership, at, self.now())
         }

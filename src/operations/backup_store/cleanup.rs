@@ -24,7 +24,7 @@ use super::{ArchiveError, BackupId, Destination};
 const DELETIONS_MAX: usize = 4;
 /// How much older than a complete backup the files of one without a manifest must be to count as
 /// abandoned, if nothing else shows that.
-const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const ABANDONED_AFTER: Duration = Duration::from_hours(24);
 
 /// The files and uploads of one backup that no manifest covers. It may still be in progress.
 #[derive(Clone, Default, Eq, PartialEq)]

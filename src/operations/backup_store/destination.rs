@@ -116,7 +116,11 @@ impl Destination {
 
     /// Starts a file of a backup. `bytes_hint` is its approximate size, or 0 if that is unknown,
     /// which limits it to 156 GiB in a bucket.
-    #[allow(clippy::unused_async, reason = "the released signature")]
+    #[allow(
+        clippy::unused_async,
+        clippy::unused_async_trait_impl,
+        reason = "the released signature"
+    )]
     pub async fn create(
         &self,
         id: &BackupId,

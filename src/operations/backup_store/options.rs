@@ -58,7 +58,7 @@ impl Default for BackupOptions {
             keep: 24,
             keep_daily: 0,
             keep_weekly: 0,
-            verify_interval: Some(Duration::from_secs(24 * 3600)),
+            verify_interval: Some(Duration::from_hours(24)),
             restore_retry: Duration::from_secs(600),
             endpoint: None,
             virtual_hosted: false,

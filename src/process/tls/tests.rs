@@ -1,5 +1,5 @@
 //! Turns for handshakes.
-
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use futures::future::join_all;

@@ -51,7 +51,7 @@ use crate::types::error::{
 use crate::types::machine::{SnapshotStream, StateDigest};
 
 /// The values of one turn of the driver, by slot.
-pub(crate) type Values = SmallVec<[(Slot, Value); 1]>;
+pub(crate) type Values = SmallVec<(Slot, Value), 1>;
 
 /// A message from the driver to the apply task.
 #[derive(Debug)]
@@ -198,7 +198,7 @@ pub(crate) enum Control {
 }
 
 /// One for each batch of a write.
-pub(crate) type Proofs = SmallVec<[Durable; 1]>;
+pub(crate) type Proofs = SmallVec<Durable, 1>;
 
 /// A message from a worker to the driver.
 #[derive(Debug)]

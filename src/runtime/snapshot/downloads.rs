@@ -29,7 +29,7 @@ impl DownloadShare {
     pub(crate) fn acquire(&mut self, image_bytes: u64) -> bool {
         // The size comes from a peer, and must not overflow the total.
         let wanted = if image_bytes < LARGE_BYTES { 0 } else { image_bytes.min(TOTAL_BYTES_MAX) };
-        let updated = self.total.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |total| {
+        let updated = self.total.try_update(Ordering::Relaxed, Ordering::Relaxed, |total| {
             let total = total - self.own + wanted;
             (wanted == 0 || self.own > 0 || total <= TOTAL_BYTES_MAX).then_some(total)
         });

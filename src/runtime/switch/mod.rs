@@ -231,7 +231,7 @@ impl Switch {
     }
 
     pub(crate) fn counters(&self) -> TransportCounters {
-        self.lock().transport.as_ref().map(|transport| transport.counters()).unwrap_or_default()
+        self.lock().transport.as_ref().map_or_default(|transport| transport.counters())
     }
 
     /// Drops the transport, which stops every group. Resolves when its sockets are closed.

@@ -183,7 +183,7 @@ impl Transport for GroupPort {
     fn locked_out_by(&self, members: &[Member]) -> Vec<ReplicaId> {
         let state = self.switch.lock();
         let transport = state.transport.as_ref().filter(|_| self.lists_hosts());
-        transport.map(|transport| transport.locked_out_by(members)).unwrap_or_default()
+        transport.map_or_default(|transport| transport.locked_out_by(members))
     }
 
     fn frame_bytes_max(&self) -> usize {
@@ -241,7 +241,7 @@ impl GroupLink {
     /// Returns the measurements that all groups share for the link to a host.
     pub(crate) fn load_to(&self, host: ReplicaId) -> LinkLoad {
         let state = self.switch.lock();
-        state.peers.get(&host).map(|peer| peer.load.clone()).unwrap_or_default()
+        state.peers.get(&host).map_or_default(|peer| peer.load.clone())
     }
 
     /// Reports the newest epoch whose members the group has given to its transport.
@@ -289,7 +289,7 @@ impl GroupLink {
                     epoch: running.and_then(|liveness| liveness.epoch(now)),
                     alive: liveness.and_then(|of| Some((peer.incarnation, of.alive_at(now)?))),
                     stretch: liveness.map_or(0, Liveness::stretch),
-                    round_trip: liveness.map(|of| of.round_trip(now)).unwrap_or_default(),
+                    round_trip: liveness.map_or_default(|of| of.round_trip(now)),
                 }
             });
             report(id, reach.unwrap_or_default());

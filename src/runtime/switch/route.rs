@@ -46,7 +46,7 @@ pub(super) struct Route {
     pub(super) flags: Arc<Flags>,
     /// The group's other members, and any other replica that has sent it a frame. Of the replicas
     /// on one host, only the latest is kept.
-    pub(super) peers: SmallVec<[RoutePeer; 2]>,
+    pub(super) peers: SmallVec<RoutePeer, 2>,
     /// The switch's count of link changes when the group was last told of them.
     pub(super) links_seen: Option<u64>,
     pub(super) is_quiescent: bool,

@@ -12,7 +12,7 @@ pub(crate) fn offer(
     frame: Frame,
 ) -> Result<Sent, Frame> {
     let Frame { lane, key, channel, .. } = frame;
-    let chunks: SmallVec<[_; 2]> = frame.chunks.iter().cloned().collect();
+    let chunks: SmallVec<_, 2> = frame.chunks.iter().cloned().collect();
     match transport.send(to, frame) {
         Sent::Full => Err(Frame { lane, key, channel, chunks: chunks.into_vec() }),
         sent @ (Sent::Queued | Sent::Down | Sent::TooLarge) => Ok(sent),

@@ -275,7 +275,7 @@ impl Recorder {
         if new.restores != self.restores.load(Ordering::Acquire) {
             return Ok(());
         }
-        let bytes = postcard::to_stdvec(&new.past).expect("a past is plain data");
+        let bytes = postcard::to_vec(&new.past).expect("a past is plain data");
         self.files.write(PAST_FILE, new.slot, &[&bytes], durability)?;
         self.audit.change(|standing| standing.on_past_recorded(new.past.as_ref()));
         Ok(())

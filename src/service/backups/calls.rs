@@ -13,7 +13,7 @@ use crate::service::control::calls::{self, BACKUPS};
 use crate::service::groups::Groups;
 
 /// The time for a call that copies a whole state. It fails earlier if the host becomes unreachable.
-const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const COPY_TIMEOUT: Duration = Duration::from_hours(6);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first byte of a reply. The result or the error's message follows.
@@ -42,7 +42,7 @@ pub(super) enum Call {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, Vec::new()).expect("ids and numbers can be encoded").into()
+    postcard::to_vec(value).expect("ids and numbers can be encoded").into()
 }
 
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {

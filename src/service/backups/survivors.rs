@@ -300,8 +300,7 @@ impl Survivors {
         let last = recovered.and_then(|recovered| salvage(recovered).pop());
         let last = last.map_or(committed, |kept| kept.slot);
 
-        let (survivors, damage) =
-            merged.map(|merged| (merged.hosts, merged.damage)).unwrap_or_default();
+        let (survivors, damage) = merged.map_or_default(|merged| (merged.hosts, merged.damage));
         self.groups.push(SurvivingGroup { group, voters, survivors, committed, last, damage });
         Ok(self.groups.last().expect("it was just added"))
     }

@@ -21,7 +21,7 @@ pub(crate) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<Strin
     }
 
     let found = timeout(exchange::LOOKUP_PATIENCE, endpoint.look_up(name)).await;
-    found.ok().and_then(Result::ok).map(one_per_node).unwrap_or_default()
+    found.ok().and_then(Result::ok).map_or_default(one_per_node)
 }
 
 /// Begins the first lookup of each name, and returns how many have ended. If that number grows during

@@ -69,7 +69,7 @@ fn encode(led: impl Iterator<Item = (GroupId, u64)>) -> Vec<u8> {
     let mut previous = 0;
     for (group, round) in led {
         let length = report.len();
-        report = postcard::to_extend(&(group.number() - previous, round), report)
+        postcard::to_extend(&(group.number() - previous, round), &mut report)
             .expect("numbers can be encoded");
         if report.len() > LOAD_BYTES_MAX {
             report.truncate(length);

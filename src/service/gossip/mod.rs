@@ -96,7 +96,7 @@ impl SharedTable {
             let entry = table.entry(view.replica, member.id);
             let published = entry.map(|entry| &entry.address).filter(|address| !address.is_empty());
             let address = published.or(member.addresses.first()).cloned().unwrap_or_default();
-            let load = entry.map(|entry| Bytes::copy_from_slice(&entry.load)).unwrap_or_default();
+            let load = entry.map_or_default(|entry| Bytes::copy_from_slice(&entry.load));
             HostInfo { id: member.id, address, load, is_reachable }
         });
 
@@ -134,7 +134,7 @@ pub(super) fn answer_call(gossip: &Gossip, service: u64, request: &[u8]) -> Opti
 }
 
 fn encode(update: &Update) -> Option<Bytes> {
-    postcard::to_extend(update, Vec::new()).ok().map(Bytes::from)
+    postcard::to_vec(update).ok().map(Bytes::from)
 }
 
 async fn send_over_link(

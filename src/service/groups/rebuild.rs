@@ -7,7 +7,6 @@
 //!
 //! - The files are deleted only by a retirement, which follows a removal that a quorum has chosen.
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +53,7 @@ pub(super) fn damage_problem(cause: &str) -> Problem {
 
 impl Groups {
     /// Asks the group's other hosts to remove this host's replica, until it is cancelled.
-    pub(super) async fn request_rebuild(&self, group: GroupId, replica: ReplicaId) -> Infallible {
+    pub(super) async fn request_rebuild(&self, group: GroupId, replica: ReplicaId) -> ! {
         sleep(self.rebuild_delays.next(group)).await;
         tracing::warn!("asking the other hosts of {group} to rebuild this host's replica");
 
@@ -64,7 +63,7 @@ impl Groups {
         let request = Bytes::from(request);
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         loop {
-            let hosts = self.catalog().entry(group).map(Entry::voters).unwrap_or_default();
+            let hosts = self.catalog().entry(group).map_or_default(Entry::voters);
             let ask = |host| calls::call(switch, host, calls::REBUILD, request.clone(), limit);
             // The outcome shows in the catalog.
             join_all(hosts.into_iter().map(ask)).await;

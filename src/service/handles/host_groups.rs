@@ -136,7 +136,7 @@ impl HostService {
         let finding = pin!(groups.node(group));
         let node: Arc<dyn Any + Send + Sync> = self.home().call_pinned(finding).await?;
         node.downcast().map_err(|_| {
-            let kind = self.placement(group).map(|found| found.kind).unwrap_or_default();
+            let kind = self.placement(group).map_or_default(|found| found.kind);
             let wanted = type_name::<M>();
             GroupError::Refused(format!(
                 "{group} has the kind {kind:?}, which does not run {wanted}"
@@ -219,7 +219,7 @@ impl HostService {
     fn leadership(&self, group: GroupId) -> Leadership {
         let node =
             self.parts.state.groups.get().and_then(|groups| groups.running(self.current_id(group)));
-        node.map(|node| *node.shared().leadership.borrow()).unwrap_or_default()
+        node.map_or_default(|node| *node.shared().leadership.borrow())
     }
 
     /// Waits until this host is a member, for at most the request timeout.

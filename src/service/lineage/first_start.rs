@@ -140,7 +140,7 @@ impl Inquiry {
     /// Returns the old voters, unless this node neither has nor lists the address of one. A drill
     /// must not call production.
     pub(crate) fn voters_to_ask(&self) -> BTreeSet<String> {
-        let old = self.own.lineage().map(|lineage| self.old_voters(lineage)).unwrap_or_default();
+        let old = self.own.lineage().map_or_default(|lineage| self.old_voters(lineage));
         let is_listed = self.listed.iter().any(|address| old.contains(address));
         if is_listed || self.has_address_in(&old) { old } else { BTreeSet::new() }
     }

@@ -43,7 +43,7 @@ impl Forward for AdminForward {
     }
 
     fn links(&self) -> Vec<TransportReport> {
-        let transports = self.0.links.get().map(PeerLinks::transports).unwrap_or_default();
+        let transports = self.0.links.get().map_or_default(PeerLinks::transports);
         let report = |(peer, transport)| TransportReport { peer, transport };
         transports.into_iter().map(report).collect()
     }

@@ -7,7 +7,6 @@
 //!   member has reached this node there.
 //! - A listed name is replaced only after the members have failed to reach this node under it.
 
-use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -84,15 +83,11 @@ async fn new_name(state: &State, settings: &Settings) -> Option<String> {
 }
 
 /// Runs until it is cancelled. It sends nothing while a confirmed name keeps its DNS records.
-pub(crate) async fn keep_correct(
-    members: &Members,
-    node: &AnyReplica,
-    settings: &Settings,
-) -> Infallible {
+pub(crate) async fn keep_correct(members: &Members, node: &AnyReplica, settings: &Settings) -> ! {
     let is_name = |peer: &&String| peer.parse::<SocketAddr>().is_err();
     let names: Vec<_> = settings.peers.iter().filter(is_name).collect();
     if settings.advertise.is_some() || names.is_empty() {
-        return pending().await;
+        pending::<!>().await;
     }
 
     let state = &members.state;

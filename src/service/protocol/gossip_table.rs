@@ -80,8 +80,7 @@ impl Table {
     pub(crate) fn update_for(&self, own: ReplicaId, peer_digest: Option<&VersionVector>) -> Update {
         let versions = self.others.iter().map(|(host, entry)| (*host, entry.version));
         let digest: VersionVector = versions.chain([(own, self.own.version)]).collect();
-        let mut hosts =
-            peer_digest.map(|peer_digest| digest.ahead_of(peer_digest)).unwrap_or_default();
+        let mut hosts = peer_digest.map_or_default(|peer_digest| digest.ahead_of(peer_digest));
         // In random order, so that the size limit starves no host.
         hosts.sort_by_cached_key(|_| random::next_u64());
 

@@ -38,8 +38,7 @@ pub(super) struct Description {
 impl Description {
     pub(super) fn answer(kind: &str, machine: &str) -> Done {
         let description = Self { kind: kind.to_owned(), type_name: short_name(machine) };
-        let payload =
-            postcard::to_extend(&description, Vec::new()).expect("strings can be encoded");
+        let payload = postcard::to_vec(&description).expect("strings can be encoded");
         Done { slot: Slot::ZERO, payload: payload.into() }
     }
 }

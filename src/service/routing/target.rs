@@ -250,7 +250,7 @@ impl<M: StateMachine> Pinned<M> {
         Self {
             routing: Arc::clone(routing),
             timeout,
-            replica: replica.map(OnceLock::from).unwrap_or_default(),
+            replica: replica.map_or_default(OnceLock::from),
         }
     }
 

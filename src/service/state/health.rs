@@ -183,10 +183,9 @@ impl State {
             }
             Phase::CatchingUp | Phase::Restoring | Phase::Serving => {
                 let node = self.node().expect("the replica runs in these phases");
-                let network = self.groups.get().map(|groups| groups.network()).unwrap_or_default();
+                let network = self.groups.get().map_or_default(|groups| groups.network());
                 let mut diagnosis = Diagnosis::within(&node.shared(), &network);
-                let group_problems =
-                    self.groups.get().map(|groups| groups.problems()).unwrap_or_default();
+                let group_problems = self.groups.get().map_or_default(|groups| groups.problems());
                 let is_explained = group_problems.iter().any(Problem::is_unready);
                 diagnosis.is_caught_up &= matches!(phase, Phase::Serving) || is_explained;
                 diagnosis.problems.splice(..0, problems);

@@ -102,7 +102,7 @@ impl Surveyor {
             wants_all: false,
             own: measured.history.own_share(own, lacking.is_some()),
             ended: ended.unwrap_or_default(),
-            events: now.map(|now| measured.events.seen(now)).unwrap_or_default(),
+            events: now.map_or_default(|now| measured.events.seen(now)),
         }
     }
 

@@ -266,9 +266,9 @@ async fn cluster_switches_from_tcp_to_a_carrier_and_back() {
     let plain = |node| trimming(&site, node).transport([Tcp]);
     let mut nodes = join_all((0..3).map(|node| start_ready(plain(node)))).await;
 
-    for index in 0..3 {
+    for (index, address) in site.addresses[..3].iter().enumerate() {
         restart(&mut nodes, index, plain(index).carrier(pipes.clone())).await;
-        drop(UdpSocket::bind(&site.addresses[index]).expect("no UDP socket is opened"));
+        drop(UdpSocket::bind(address).expect("no UDP socket is opened"));
     }
     for index in 0..3 {
         restart(&mut nodes, index, plain(index)).await;

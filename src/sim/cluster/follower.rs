@@ -55,7 +55,7 @@ impl Cache {
     }
 
     fn compare(&mut self, site: &Site, head: Head, target: FeedPosition) {
-        let since = self.head.last().map(|entry| entry.cx.slot()).unwrap_or_default();
+        let since = self.head.last().map_or_default(|entry| entry.cx.slot());
         let entries = head.entries().take_while(|entry| entry.cx.slot() > since);
         let mut applied: Vec<_> =
             entries.map(|entry| (entry.cx.slot(), entry.id.clone())).collect();

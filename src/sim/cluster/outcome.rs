@@ -211,7 +211,7 @@ mod tests {
         let detail = |other| {
             let mut outcome = Outcome { events: events("abc"), ..Outcome::default() };
             outcome.check_repeated(&events(other));
-            outcome.broken.map(|broken| broken.detail).unwrap_or_default()
+            outcome.broken.map_or_default(|broken| broken.detail)
         };
 
         assert_eq!(detail("abc"), "");

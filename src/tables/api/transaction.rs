@@ -332,7 +332,7 @@ impl Transaction {
         sample: Option<u32>,
     ) {
         let [removed, added] = [old, change.as_ref().map(Row::head)]
-            .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
+            .map(|head| head.map_or_default(|head| Totals::of(&key, head)));
         let current = self.totals(table, &key);
         let totals = core::mem::replace(current, current.minus(removed).plus(added));
         let change = self.layer().replace(key.clone(), Some(change));

@@ -76,7 +76,7 @@ impl Exporter {
         // The last row usually fits too.
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
         if !core::mem::replace(&mut self.has_begun, true) {
-            let summary = postcard::to_stdvec(&*self.summary).map_err(io::Error::other)?;
+            let summary = postcard::to_vec(&*self.summary).map_err(io::Error::other)?;
             chunk.extend_from_slice(FORMAT);
             put_record(&mut chunk, &[], &summary, 0);
         }

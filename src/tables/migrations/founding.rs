@@ -17,7 +17,7 @@ pub(crate) const FOUNDED: &str = "paxos:founded";
 /// Returns the payload of the entry: the name and the level of each listed migration.
 pub(crate) fn entry(schema: &Schema) -> Bytes {
     let listed = schema.listed_migrations().map(|listed| (listed.migration.name(), listed.level));
-    postcard::to_stdvec(&listed.collect::<Vec<_>>()).expect("it is plain data").into()
+    postcard::to_vec(&listed.collect::<Vec<_>>()).expect("it is plain data").into()
 }
 
 /// Returns the level in that note.

@@ -48,7 +48,7 @@ impl Transaction {
             // Another release may have retired one that has ended.
             let is_pending = self.progress(declared.migration).phase != Phase::Ended;
             if declared.level <= self.level && is_pending && !self.contains(PROGRESS, &name) {
-                let identity = postcard::to_stdvec(&Identity::of(&schema, declared));
+                let identity = postcard::to_vec(&Identity::of(&schema, declared));
                 self.insert(PROGRESS, &name, &Progress::note(identity.expect("it is plain data")));
             }
         }

@@ -43,7 +43,7 @@ impl Digests {
     }
 
     pub(crate) fn record(&self) -> Vec<u8> {
-        postcard::to_stdvec(&self.0).expect("digests are plain data")
+        postcard::to_vec(&self.0).expect("digests are plain data")
     }
 
     /// Returns the name of a table whose rows differ from those of a record.
@@ -199,7 +199,7 @@ impl Audited {
         if self.given_up.is_empty() {
             return 0;
         }
-        hash_bytes(&postcard::to_stdvec(&self.declared).expect("names and numbers are plain data"))
+        hash_bytes(&postcard::to_vec(&self.declared).expect("names and numbers are plain data"))
     }
 
     /// The first field covers all rows. The others only name the table that differs.
@@ -269,7 +269,7 @@ impl Replayable for Audited {
         let (slot, summary) = self.current().clone();
         let mut record = Digests::of(&summary).record();
         if !self.given_up.is_empty() {
-            record = postcard::to_extend(&self.given_up, record).map_err(io::Error::other)?;
+            postcard::to_extend(&self.given_up, &mut record).map_err(io::Error::other)?;
         }
         Ok(Capture { slot, record, cost: Duration::ZERO })
     }

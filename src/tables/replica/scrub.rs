@@ -32,7 +32,7 @@ impl Scrubber {
 
 impl StateFiles for Scrubber {
     fn scrub(&self, cursor: &[u8]) -> io::Result<Scrubbed> {
-        let mut state = self.0.upgrade().map(|store| store.state()).unwrap_or_default();
+        let mut state = self.0.upgrade().map_or_default(|store| store.state());
         state.layers.clear();
         match step(&state, cursor) {
             Err(_) if state.is_closed() => Ok(Scrubbed::default()),

@@ -20,7 +20,9 @@ use bytes::{Buf as _, Bytes};
 use paxos_core::ids::Slot;
 use paxos_env::fs::{self, File};
 use paxos_storage::private;
-use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{
+    CompactionMode, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition,
+};
 
 use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
@@ -231,7 +233,7 @@ impl Database {
         let redb = self.redb.as_mut().expect("it has not been dropped");
 
         self.file.order_commits(true)?;
-        call(&self.file, || Ok(redb.compact()?))?;
+        call(&self.file, || Ok(redb.compact(CompactionMode::Balanced)?))?;
         self.file.order_commits(false)
     }
 
@@ -306,10 +308,10 @@ impl Database {
         durability: Durability,
     ) -> io::Result<()> {
         let progress = (slot.number(), summary, &self.fingerprints);
-        let mut progress = postcard::to_stdvec(&progress).map_err(io::Error::other)?;
+        let mut progress = postcard::to_vec(&progress).map_err(io::Error::other)?;
         // A release without indexes leaves the list out, and thereby marks them as stale.
         if !summary.indexes.is_empty() {
-            progress = postcard::to_extend(&summary.indexes, progress).map_err(io::Error::other)?;
+            postcard::to_extend(&summary.indexes, &mut progress).map_err(io::Error::other)?;
         }
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
@@ -530,10 +532,10 @@ impl End {
 }
 
 /// A position in a range of a [`Reader`].
-pub(crate) struct Cursor(redb::Range<'static, Slice, Slice>);
+pub(crate) struct Cursor(redb::OwnedRange<Slice, Slice>);
 
 /// A key in its page.
-pub(crate) struct StoredKey(redb::AccessGuard<'static, Slice>);
+pub(crate) struct StoredKey(redb::OwnedAccessGuard<Slice>);
 
 impl StoredKey {
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -542,7 +544,7 @@ impl StoredKey {
 }
 
 /// A row whose parts have not been read.
-pub(crate) struct Entry(redb::AccessGuard<'static, Slice>);
+pub(crate) struct Entry(redb::OwnedAccessGuard<Slice>);
 
 impl Entry {
     pub(crate) fn head(&self) -> Head {
@@ -571,11 +573,11 @@ impl Reader {
     fn fingerprints(&self) -> io::Result<Fingerprints> {
         let progress: Option<(u64, Summary, Fingerprints)> =
             self.entry(PROGRESS)?.and_then(|entry| postcard::from_bytes(entry.0.value()).ok());
-        Ok(progress.map(|(_, _, fingerprints)| fingerprints).unwrap_or_default())
+        Ok(progress.map_or_default(|(_, _, fingerprints)| fingerprints))
     }
 
     pub(crate) fn entry(&self, key: &[u8]) -> io::Result<Option<Entry>> {
-        call(&self.file, || Ok(self.entries.get(key)?.map(Entry)))
+        call(&self.file, || Ok(self.entries.get_owned(key)?.map(Entry)))
     }
 
     /// Returns a row's value, which stays in its page unless it has parts.
@@ -596,7 +598,7 @@ impl Reader {
     }
 
     pub(crate) fn cursor(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> io::Result<Cursor> {
-        call(&self.file, || Ok(Cursor(self.entries.range::<&[u8]>(bounds)?)))
+        call(&self.file, || Ok(Cursor(self.entries.range_owned(bounds)?)))
     }
 
     pub(crate) fn advance(

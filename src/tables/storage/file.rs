@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use paxos_env::fs::File;
+use redb::BackendError;
 
 use super::disk_reads::DiskReads;
 use super::page_cache::PageCache;
@@ -433,21 +434,22 @@ fn write_header(file: &File, bytes: &[u8]) -> io::Result<()> {
 pub(crate) struct Backend(pub(crate) Arc<PageFile>);
 
 impl redb::StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let pages = self.0.len()?.div_ceil(PAGE);
         Ok((pages - pages.saturating_sub(1).div_ceil(RUN_PAGES + 1)) * PAGE)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset == 0 {
-            return self.0.with(|file| read_header(file, out));
+            return Ok(self.0.with(|file| read_header(file, out))?);
         }
         self.0.for_each_run(offset, out.len(), |file, page, range| {
             self.0.read_run(file, page, &mut out[range])
-        })
+        })?;
+        Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
         if offset == 0 {
             self.0.drain()?;
             let mut header = self.0.header();
@@ -455,14 +457,15 @@ impl redb::StorageBackend for Backend {
                 *waiting = Some(bytes.to_vec());
                 return Ok(());
             }
-            return self.0.with(|file| write_header(file, bytes));
+            return Ok(self.0.with(|file| write_header(file, bytes))?);
         }
         self.0.for_each_run(offset, bytes.len(), |file, page, range| {
             self.0.write_run(file, page, &bytes[range])
-        })
+        })?;
+        Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let pages = (len / PAGE).saturating_sub(1);
         self.0.with(|file| {
             self.0.write_pending(file, 0)?;
@@ -479,11 +482,12 @@ impl redb::StorageBackend for Backend {
             file.set_len(len + pages.div_ceil(RUN_PAGES) * PAGE)?;
             // redb cannot open a file that a power loss left shorter than its header says.
             file.sync_all()
-        })
+        })?;
+        Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_in_order()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_in_order()?)
     }
 }
 

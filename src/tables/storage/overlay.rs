@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use parking_lot::{Mutex, MutexGuard};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::file::{Backend, PAGE_BYTES};
 
@@ -33,11 +33,11 @@ impl Overlay {
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.written().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let written = self.written();
         for (out, offset) in out.chunks_mut(PAGE_BYTES).zip((offset..).step_by(PAGE_BYTES)) {
             match written.pages.get(&offset).and_then(|page| page.get(..out.len())) {
@@ -48,18 +48,18 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
         let offsets = (offset..).step_by(PAGE_BYTES);
         self.written().pages.extend(offsets.zip(bytes.chunks(PAGE_BYTES).map(Vec::from)));
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.written().len = len;
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 }

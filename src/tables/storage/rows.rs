@@ -197,6 +197,6 @@ impl Summary {
     }
 
     pub(crate) fn totals_of(&self, name: &str) -> Totals {
-        self.tables.get(name).map(|table| table.totals).unwrap_or_default()
+        self.tables.get(name).map_or_default(|table| table.totals)
     }
 }

@@ -22,7 +22,7 @@ fn round_trip<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
     ciborium::into_writer(value, &mut cbor).unwrap();
     assert_eq!(&ciborium::from_reader::<T, _>(cbor.as_slice()).unwrap(), value);
     assert_eq!(&serde_json::from_value::<T>(json!(value)).unwrap(), value);
-    assert_eq!(&postcard::from_bytes::<T>(&postcard::to_stdvec(value).unwrap()).unwrap(), value);
+    assert_eq!(&postcard::from_bytes::<T>(&postcard::to_vec(value).unwrap()).unwrap(), value);
 }
 
 fn member(number: u8) -> Member {

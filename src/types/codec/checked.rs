@@ -109,7 +109,7 @@ fn write<T: Serialize, R>(
         medium = [0; MEDIUM_LEN];
         match postcard::to_slice(value, &mut medium) {
             Ok(bytes) => Cow::Borrowed(&*bytes),
-            Err(_) => Cow::Owned(postcard::to_stdvec(value).map_err(Fault::new).map_err(refuse)?),
+            Err(_) => Cow::Owned(postcard::to_vec(value).map_err(Fault::new).map_err(refuse)?),
         }
     };
     check(&output, shape).map_err(refuse)?;
@@ -158,6 +158,6 @@ fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
         }
         counts
     };
-    postcard::to_stdvec(value)
+    postcard::to_vec(value)
         .is_ok_and(|again| again == bytes || histogram(&again) == histogram(bytes))
 }

@@ -1,8 +1,9 @@
 //! Decodes postcard within [`Limits`].
 //!
 //! Postcard decodes every primitive. This module only adds the recursion, which postcard does not
-//! bound, and accepts the same bytes: <https://postcard.jamesmunns.com/wire-format>.
+//! bound, and accepts the same bytes: <https://postcard.rs/wire/1.1/>.
 
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 
@@ -47,16 +48,25 @@ fn require_end(rest: &[u8]) -> Result<(), Fault> {
 }
 
 #[cold]
-fn explain(error: &postcard::Error) -> Fault {
-    if *error == postcard::Error::WontImplement {
+fn explain(error: &DeserializerError<UnexpectedEnd, !>) -> Fault {
+    use DeserializerError::{
+        Custom, Decode, UnsupportedDeserAny, UnsupportedDeserIdent, UnsupportedDeserIgnoredAny,
+    };
+
+    if matches!(error, UnsupportedDeserAny | UnsupportedDeserIdent | UnsupportedDeserIgnoredAny) {
         Fault::new(format_args!("the type {SELF_DESCRIBING}"))
-    } else if *error == postcard::Error::DeserializeUnexpectedEnd {
-        Fault::new(format_args!("the bytes end before the value does; {SAME_TYPE}"))
-    } else if *error == postcard::Error::SerdeDeCustom {
+    } else if matches!(error, Decode(DecodeError::Pop(_))) {
+        ends_early()
+    } else if matches!(error, Custom(_)) {
         Fault::new(format_args!("unknown variant or invalid value; {SAME_TYPE}"))
     } else {
         Fault::new(format_args!("the bytes do not fit the type ({error}); {SAME_TYPE}"))
     }
+}
+
+#[cold]
+fn ends_early() -> Fault {
+    Fault::new(format_args!("the bytes end before the value does; {SAME_TYPE}"))
 }
 
 struct Reader<'de> {
@@ -77,7 +87,7 @@ impl<'de> Reader<'de> {
     #[inline]
     fn take_byte(&mut self) -> Result<u8, Fault> {
         let [byte, rest @ ..] = self.rest else {
-            return Err(explain(&postcard::Error::DeserializeUnexpectedEnd));
+            return Err(ends_early());
         };
         self.rest = rest;
         Ok(*byte)

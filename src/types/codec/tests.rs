@@ -27,7 +27,7 @@ fn recall<T: Serialize + DeserializeOwned>(value: &T) -> Option<T> {
 #[track_caller]
 fn accepted<T: Serialize + DeserializeOwned + Debug + PartialEq>(value: &T) {
     let bytes = Postcard.encode(value).unwrap();
-    assert_eq!(bytes, postcard::to_stdvec(value).unwrap());
+    assert_eq!(bytes, postcard::to_vec(value).unwrap());
     assert_eq!(&decode::<T>(&bytes).unwrap(), value);
     assert_eq!(Postcard.decode(Encoded::new(&bytes)).as_ref(), Ok(value));
     assert_eq!(recall(value).as_ref(), Some(value));
@@ -79,7 +79,7 @@ fn every_kind_of_value_round_trips_and_malformed_bytes_fail_as_in_postcard() {
     accepted(&all);
     accepted(&(1.5_f32, -2.5_f64, vec![7_u8; 1000]));
 
-    let bytes = postcard::to_stdvec(&all).unwrap();
+    let bytes = postcard::to_vec(&all).unwrap();
     for position in 0..bytes.len() {
         assert!(decode::<All>(&bytes[..position]).is_err());
         for byte in [0, 1, 2, 5, 0x7f, 0x80, 0xff] {
@@ -207,7 +207,7 @@ where
     T: Serialize + DeserializeOwned + Send + 'static,
 {
     let test = move || {
-        let end = postcard::to_stdvec(&leaf).unwrap();
+        let end = postcard::to_vec(&leaf).unwrap();
         let wraps = (DEFAULT_NESTING_MAX - leaf_levels) / levels;
         let deepest = (0..wraps).fold(leaf, |inner, _| wrap(inner));
         assert_eq!(
@@ -274,12 +274,12 @@ fn a_type_with_large_frames_is_refused_before_it_overflows_the_stack() {
 #[test]
 #[expect(clippy::zero_sized_map_values, reason = "such maps are under test")]
 fn huge_numbers_of_empty_elements_are_refused() {
-    let claim = postcard::to_stdvec(&usize::MAX).unwrap();
+    let claim = postcard::to_vec(&usize::MAX).unwrap();
     assert!(decode::<Vec<()>>(&claim).unwrap_err().0.contains("take no bytes"));
     assert!(decode::<HashMap<(), ()>>(&claim).unwrap_err().0.contains("take no bytes"));
     assert!(decode::<Vec<u8>>(&claim).unwrap_err().0.contains("bytes end"));
 
-    let nested = postcard::to_stdvec(&vec![1000_usize; 1000]).unwrap();
+    let nested = postcard::to_vec(&vec![1000_usize; 1000]).unwrap();
     assert!(decode::<Vec<Vec<()>>>(&nested).is_err());
     assert!(Postcard.encode(&vec![(); 65_537]).is_err());
     accepted(&vec![(); 65_536]);

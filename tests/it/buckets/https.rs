@@ -1,4 +1,5 @@
 //! The certificates that a bucket may have, and the replies that it may give.
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};

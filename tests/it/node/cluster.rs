@@ -78,8 +78,8 @@ fn a_restart_with_the_same_storage_continues() {
         for count in 1..=30 {
             assert_eq!(mark(&client, 1).await, Ok(count));
         }
-        for place in 0..3 {
-            let node = cluster.nodes[place].take().unwrap();
+        for place in &mut cluster.nodes[..3] {
+            let node = place.take().unwrap();
             let reason = soon("the node to stop", node.shutdown()).await;
             assert!(matches!(reason, StopReason::Shutdown), "{reason}");
         }

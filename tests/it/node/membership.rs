@@ -284,8 +284,8 @@ fn a_restarted_node_knows_the_members_from_its_log() {
         let changed = make(&cluster, Change::Remove(id(gone))).await;
         let reason = soon("the node to stop", cluster.node(gone).stopped()).await;
         assert!(matches!(reason, StopReason::Halt(Halt::Removed { .. })), "{reason}");
-        for place in 0..3 {
-            let node = cluster.nodes[place].take().unwrap();
+        for place in &mut cluster.nodes[..3] {
+            let node = place.take().unwrap();
             soon("the node to stop", node.shutdown()).await;
         }
         for place in (0..3).filter(|place| *place != gone) {

@@ -190,8 +190,7 @@ impl StateMachine for Numbers {
         while let Some(piece) = from.next().await {
             bytes.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
         }
-        let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
-        self.held = bytes.chunks_exact(8).map(number).collect();
+        self.held = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         self.seen.lock().unwrap().numbers.clone_from(&self.held);
         Ok(())
     }

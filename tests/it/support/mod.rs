@@ -169,7 +169,8 @@ impl StateMachine for Marks {
             return Err(SnapshotError::Io(std::io::Error::other("a field of another release")));
         }
         let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
-        let pairs = bytes.chunks_exact(16).map(|pair| (number(&pair[..8]), number(&pair[8..])));
+        let pairs =
+            bytes.as_chunks::<16>().0.iter().map(|pair| (number(&pair[..8]), number(&pair[8..])));
         self.counts = pairs.collect();
         self.kept.restored.lock().unwrap().push(slot);
         Ok(())

@@ -11,7 +11,7 @@ use paxos::operations::backup_store::{
 use paxos::{ClusterId, Settings};
 use testkit::{Minio, eventually};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 pub(super) fn id(cluster: u128, day: u8) -> BackupId {
     let cluster = ClusterId::new(cluster);

@@ -186,7 +186,7 @@ fn node_reads_the_queries_of_earlier_clients_and_refuses_invalid_ones() {
             (b"", None),
         ];
         for (bytes, expected) in cases {
-            let sent = postcard::to_stdvec(&Bytes::from_static(bytes)).unwrap();
+            let sent = postcard::to_vec(&Bytes::from_static(bytes)).unwrap();
             let read: Read<Counter> = postcard::from_bytes(&sent).unwrap();
             let answer = node.node().unwrap().client().query(read).await.unwrap();
             assert_eq!(answer.decode::<u64>().ok(), expected, "{bytes:x?}");

@@ -111,7 +111,7 @@ impl Mailer {
             inbox.calls
         };
         let hangs = self.is_faulty && call == 2;
-        sleep(if hangs { Duration::from_secs(86_400) } else { Duration::from_millis(100) }).await;
+        sleep(if hangs { Duration::from_hours(24) } else { Duration::from_millis(100) }).await;
 
         let mut inbox = self.inbox.lock().unwrap();
         for (id, text) in batch {

@@ -27,7 +27,7 @@ pub use crate::ports::{PEER_PORT_OFFSET, free_address, free_ports};
 #[cfg(unix)]
 pub use crate::process::full_stream;
 pub use crate::process::{Process, send_signal};
-pub use crate::programs::{built, cargo_build, command, find_program, in_child_process};
+pub use crate::programs::{built, cargo_build, command, find_program, in_child_process, profile};
 pub use crate::rng::Rng;
 pub use crate::servers::Servers;
 pub use crate::suite::few_or_all;

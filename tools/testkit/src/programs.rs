@@ -46,14 +46,19 @@ pub fn find_program(variable: &str, names: &[&str]) -> PathBuf {
     program
 }
 
+/// Returns the directory of the running test's profile, such as `target/debug`.
+pub fn profile() -> PathBuf {
+    let test = env::current_exe().expect("the test has a path");
+    let build = test.ancestors().find(|dir| dir.ends_with("build"));
+    build.and_then(Path::parent).expect("cargo puts tests below PROFILE/build").to_owned()
+}
+
 /// Builds examples with the running test's profile, and returns their directory.
 ///
 /// Cargo does not rebuild examples for a single test target, which would then run stale programs.
 pub fn built(names: &[&str]) -> PathBuf {
-    let test = env::current_exe().expect("the test has a path");
-    let profile = test.ancestors().nth(2).expect("the test is in a target directory");
-
-    let mut cargo = cargo_build(profile);
+    let profile = profile();
+    let mut cargo = cargo_build(&profile);
     cargo.args(names.iter().flat_map(|name| ["--example", name]));
     assert!(cargo.status().expect("cargo starts").success(), "cannot build {names:?}");
     profile.join("examples")

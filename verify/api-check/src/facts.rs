@@ -227,7 +227,7 @@ fn is_sealed(scope: Scope, item: &ItemTrait) -> bool {
 fn of_impl(scope: Scope, block: &ItemImpl, internals: Internals) -> Option<(Target, Vec<String>)> {
     let (self_name, self_items) = scope.type_with_items((*block.self_ty).clone());
     let (trait_name, trait_items) = match &block.trait_ {
-        Some((_, path, _)) => scope.type_with_items(parse_quote!(#path)),
+        Some((path, _)) => scope.type_with_items(parse_quote!(#path)),
         None => Default::default(),
     };
     let items = [trait_items, self_items].concat();

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
-use syn::{FnArg, GenericParam, Generics, Path, Signature, Token, TypeParamBound, WherePredicate};
+use syn::{
+    FnArg, GenericParam, Generics, Path, ReceiverKind, Signature, Token, TypeParamBound,
+    WherePredicate, parse_quote,
+};
 
 use crate::workspace::{ModuleId, Target, Workspace, declaration};
 
@@ -57,7 +60,7 @@ impl VisitMut for Renamer<'_> {
             Target::Module(_) => return,
         };
 
-        let arguments = path.segments.pop().unwrap().into_value().arguments;
+        let arguments = path.segments.pop().unwrap().arguments;
         *path = syn::parse_str(&name).unwrap();
         path.segments.last_mut().unwrap().arguments = arguments;
     }
@@ -88,7 +91,7 @@ pub(crate) fn parameters(generics: &Generics) -> String {
     let parameters = generics.params.iter().map(|parameter| match parameter {
         GenericParam::Type(parameter) => {
             let name = &parameter.ident;
-            let default = parameter.default.as_ref().map(|default| quote!(= #default));
+            let default = parameter.default.as_ref().map(|(_, default)| quote!(= #default));
             let relaxed = parameter.bounds.iter().find(|bound| print(bound) == "?Sized");
             let relaxed = relaxed.map(|bound| quote!(: #bound));
             print(&quote!(#name #relaxed #default))
@@ -142,7 +145,15 @@ impl Scope<'_> {
     /// Prints what follows a function's name, without its bounds.
     pub(crate) fn signature(self, signature: &Signature) -> String {
         let inputs = join(signature.inputs.iter().map(|input| match input {
-            FnArg::Receiver(receiver) => self.type_name(&receiver.ty).replace("Self", "self"),
+            FnArg::Receiver(receiver) => {
+                let of_self = match &receiver.kind {
+                    ReceiverKind::Value => parse_quote!(Self),
+                    ReceiverKind::Reference(_, life, mutable) => parse_quote!(&#life #mutable Self),
+                    ReceiverKind::Typed(_, given) => (**given).clone(),
+                    _ => panic!("a new kind of receiver: {}", print(receiver)),
+                };
+                self.type_name(&of_self).replace("Self", "self")
+            }
             FnArg::Typed(argument) => self.type_name(&argument.ty),
         }));
         let output = match &signature.output {

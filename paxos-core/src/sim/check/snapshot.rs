@@ -20,7 +20,7 @@ impl Check {
     /// Returns the highest batch clock up to `slot` within the chosen prefix.
     pub(crate) fn clock_through(&self, slot: Slot) -> LogClock {
         let history = self.slots.get(slot.min(self.chosen_prefix));
-        history.map(|history| history.clock).unwrap_or_default()
+        history.map_or_default(|history| history.clock)
     }
 
     /// Checks a snapshot that a replica starts to create from its applied state.

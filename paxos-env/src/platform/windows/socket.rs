@@ -113,7 +113,7 @@ pub fn bind(path: &Path) -> io::Result<Listener> {
 
 fn random() -> io::Result<String> {
     let mut bytes = [0; TOKEN_BYTES / 2];
-    getrandom::getrandom(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 

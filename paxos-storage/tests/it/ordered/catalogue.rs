@@ -147,7 +147,7 @@ fn each_bug_of_a_store_is_caught_with_a_message_that_names_its_clause() {
     for &(bug, clause, detail) in CATALOGUE {
         let cuts_power = clause == ATOMIC;
         let outcome = run_one(Rule::Memory, || Faulty { map: Map::default(), bug, cuts_power });
-        let text = outcome.err().map(|broken| broken.what).unwrap_or_default();
+        let text = outcome.err().map_or_default(|broken| broken.what);
         assert!(text.contains(clause) && text.contains(detail), "{bug:?}: {text}");
     }
 }

@@ -81,7 +81,7 @@ fn print_health(member: &SurveyedMember) {
         return health::print_report(address, &report.health);
     }
 
-    let since = absence(member).map(|time| format!(", {time}")).unwrap_or_default();
+    let since = absence(member).map_or_default(|time| format!(", {time}"));
     let reason = member.silence.as_deref().unwrap_or_default();
     print_line(format_args!("no answer: {id} at {address}{since}\n  {reason}"));
 }
@@ -110,7 +110,7 @@ fn absence(member: &SurveyedMember) -> Option<String> {
 }
 
 fn event_line(event: &ClusterEvent) -> String {
-    let cause = event.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let cause = event.cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
     format!("{} ago: {}{cause}", format_duration(event.age), event.what)
 }
 
@@ -198,7 +198,7 @@ fn notes(report: &ClusterReport) -> Vec<String> {
     let versions = report.members.iter().filter_map(|member| Some((member.id, version(member)?)));
 
     let mut notes = Vec::new();
-    let name = report.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+    let name = report.name.as_ref().map_or_default(|name| format!(" ({name})"));
     notes
         .extend(report.cluster.map(|cluster| format!("cluster {cluster}{name}, at level {level}")));
     notes.extend(grouped_notes("version", versions));

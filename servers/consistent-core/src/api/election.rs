@@ -1,7 +1,5 @@
 //! The `Election` service. The leader is the first key of a queue, and announces its value.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use etcd_api::messages::{KeyValue, ResponseHeader};
 use futures::stream::{self, BoxStream, StreamExt};
@@ -145,7 +143,7 @@ async fn follow(
     queue: &Queue,
     needs: Needs,
     sender: &mpsc::Sender<Result<LeaderResponse, Status>>,
-) -> Result<Infallible, Status> {
+) -> Result<!, Status> {
     let spans = [(queue.prefix.clone(), queue.end.clone())];
     let mut announced = None;
     let mut announce = async |header, kv: KeyValue| {

@@ -3,7 +3,6 @@
 //! The library creates a member only from one of its own backups, and reads or writes those only
 //! through a node. A single-member node in memory therefore converts between a backup and a store.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -100,7 +99,7 @@ pub(crate) async fn restore(
     target.write(&target.bump(store)?, order, async { Ok(()) }).await
 }
 
-async fn show(progress: &Progress) -> Infallible {
+async fn show(progress: &Progress) -> ! {
     let mut shown = String::new();
     loop {
         tokio::time::sleep(Progress::INTERVAL).await;

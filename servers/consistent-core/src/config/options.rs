@@ -149,7 +149,7 @@ impl Options {
     }
 
     pub(crate) fn progress_interval(&self) -> Duration {
-        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        const YEAR: Duration = Duration::from_hours(365 * 24);
         match self.watch_progress_notify_interval {
             Duration::ZERO => PROGRESS_INTERVAL,
             // The upper bound keeps deadlines from overflowing.

@@ -17,7 +17,6 @@ mod requests;
 mod tests;
 mod to_json;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -98,7 +97,7 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
             });
             let lines = stream::iter([first]).chain(rest).map(|message| {
                 let line = message.unwrap_or_else(|status| error_line(&status));
-                Ok::<_, Infallible>(Frame::data(Bytes::from(line)))
+                Ok::<_, !>(Frame::data(Bytes::from(line)))
             });
             response(StatusCode::OK, Body::new(StreamBody::new(lines)))
         }

@@ -1,7 +1,6 @@
 //! The client and metrics ports: binding, connection limits and TLS handshakes.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -195,7 +194,7 @@ async fn answer_probe(
         *response.status_mut() = status;
         let kind = http::HeaderValue::from_static(paxos::types::metrics::CONTENT_TYPE);
         response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-        async move { Ok::<_, Infallible>(response) }
+        async move { Ok::<_, !>(response) }
     });
 
     let mut server = auto::Builder::new(TokioExecutor::new());

@@ -8,7 +8,6 @@ mod pages;
 mod probes;
 pub(crate) mod tls;
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::future::ready;
 use std::pin::pin;
@@ -116,7 +115,7 @@ async fn serve(
     let stopping = member.stopping.clone();
     let answer = service_fn(move |call: Request<Incoming>| {
         let answer = answer(member.clone(), call.map(Body::new), scope, security);
-        Arc::clone(&member.budget).meter(answer).map(Ok::<_, Infallible>)
+        Arc::clone(&member.budget).meter(answer).map(Ok::<_, !>)
     });
     let mut serving =
         pin!(server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), answer));

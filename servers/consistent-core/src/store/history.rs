@@ -320,7 +320,7 @@ fn size(change: &Change) -> u64 {
 impl Totals {
     /// Returns the totals of the entry that a change leaves, if any.
     fn of(change: Option<&Change>) -> Self {
-        change.and_then(Change::entry).map(Self::of_entry).unwrap_or_default()
+        change.and_then(Change::entry).map_or_default(Self::of_entry)
     }
 
     fn of_entry(entry: &KeyValue) -> Self {

@@ -16,7 +16,6 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 
 use crate::store::Store;
@@ -74,7 +73,7 @@ impl Writer {
     pub(crate) fn image_len(store: &Store) -> io::Result<u64> {
         let mut len = Ok(MAGIC.len());
         Self::new(store).visit(|record| {
-            let size = postcard::serialize_with_flavor(&record, Size::default());
+            let size = postcard::serialized_size(&record);
             len = size.and_then(|size| Ok(len.clone()? + LENGTH_LEN + size));
             len.is_err()
         });
@@ -145,8 +144,7 @@ impl Iterator for Writer {
         self.visit(|record| {
             let start = piece.len() + LENGTH_LEN;
             piece.put_u32_le(0);
-            outcome = postcard::to_extend(&record, std::mem::take(&mut piece)).map(|longer| {
-                piece = longer;
+            outcome = postcard::to_extend(&record, &mut piece).map(|()| {
                 let length = (piece.len() - start) as u32;
                 piece[start - LENGTH_LEN..start].copy_from_slice(&length.to_le_bytes());
             });

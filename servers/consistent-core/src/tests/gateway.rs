@@ -1,7 +1,5 @@
 //! The JSON gateway, over HTTP.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -107,7 +105,7 @@ async fn watch_takes_requests_while_it_streams_and_reports_an_invalid_one() {
     let (requests, mut sent) = mpsc::unbounded_channel::<&str>();
     let frames = futures::stream::poll_fn(move |context| {
         sent.poll_recv(context)
-            .map(|text| text.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text)))))
+            .map(|text| text.map(|text| Ok::<_, !>(Frame::data(Bytes::from(text)))))
     });
     requests.send(r#"{"create_request":{"key":"YQ==","watch_id":7,"#).unwrap();
     requests.send(r#""filters":["NOPUT"],"prev_kv":true}}"#).unwrap();

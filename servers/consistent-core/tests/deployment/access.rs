@@ -1,4 +1,5 @@
 //! The flags that restrict access to the client ports.
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
 use std::fs;
 use std::sync::Arc;

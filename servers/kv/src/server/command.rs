@@ -318,7 +318,12 @@ fn add(arguments: &mut [Bytes], delta: i64) -> Result<Write, String> {
 }
 
 fn pairs(arguments: &mut [Bytes]) -> Result<Vec<(Bytes, Bytes)>, String> {
-    arguments.chunks_exact_mut(2).map(|pair| Ok((key(pair, 0)?, value(pair, 1)?))).collect()
+    arguments
+        .as_chunks_mut::<2>()
+        .0
+        .iter_mut()
+        .map(|pair| Ok((key(pair, 0)?, value(pair, 1)?)))
+        .collect()
 }
 
 /// `MSETEX count key value... [options]`, which without options is `MSET`.

@@ -47,9 +47,7 @@ impl Conflicts {
     /// Returns whether a batch on these keys should hold them, and counts it.
     pub(crate) fn take_hold(&self, keys: &[Bytes]) -> bool {
         let take = |counter: &&AtomicU8| {
-            counter
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
-                .is_ok()
+            counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()
         };
         let counters = keys.iter().map(|key| self.counter(key)).chain([&self.of_all]);
         let taken = counters.filter(take).count();

@@ -270,7 +270,7 @@ impl<B: Backend> MapHandler<B> {
             Err(error) => return connection.write(Reply::Error(error)).await,
         };
 
-        let watched = watch.map(Watch::into_keys).unwrap_or_default();
+        let watched = watch.map_or_default(Watch::into_keys);
         let applied = transaction::execute(queued, watched, &self.gateway, &self.runner).await;
         let (replies, mut outcomes) = match applied {
             Ok(Some(applied)) => applied,

@@ -37,7 +37,7 @@ pub(crate) fn write(keyspace: &Keyspace) -> impl Iterator<Item = Bytes> + Send +
     head.put_u64_le(keyspace.entries.len() as u64);
 
     let metadata = is_upgraded.then(|| keyspace.metadata.clone()).into_iter().map(|metadata| {
-        let encoded = postcard::to_stdvec(&metadata).expect("the metadata can be encoded");
+        let encoded = postcard::to_vec(&metadata).expect("the metadata can be encoded");
         Bytes::from([&(encoded.len() as u32).to_le_bytes()[..], &encoded].concat())
     });
 

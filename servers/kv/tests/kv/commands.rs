@@ -199,7 +199,7 @@ fn log_encoding_of_operations_is_stable() {
         old: true,
     });
     let ops = vec![op, Op::Read(kv_server::store::Read::DbSize)];
-    let bytes = postcard::to_stdvec(&ops).unwrap();
+    let bytes = postcard::to_vec(&ops).unwrap();
     assert_eq!(bytes, [2, 1, 0, 1, b'k', 1, b'v', 1, 1, 0, 4]);
     assert_eq!(postcard::from_bytes::<Vec<Op>>(&bytes).unwrap(), ops);
 }

@@ -35,7 +35,7 @@ fn number(cluster: &Cluster, section: &str, id: u16, name: &str) -> Option<u64> 
 /// Waits for a condition, and returns its value and the time taken.
 fn wait_long<T>(what: &str, look: impl FnMut() -> Option<T>) -> (T, Duration) {
     let begin = Instant::now();
-    let found = testkit::wait_for_within(Duration::from_secs(1800), what, look);
+    let found = testkit::wait_for_within(Duration::from_mins(30), what, look);
     (found, begin.elapsed())
 }
 

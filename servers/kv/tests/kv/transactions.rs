@@ -82,7 +82,7 @@ fn large_replies_never_split_a_transaction() {
     let large = Answer::bulk(value);
     let number = Answer::Integer;
     let expected = vec![number(1), large.clone(), large.clone(), large, number(2)];
-    assert!(replies == Answer::Array(expected));
+    assert_eq!(replies, Answer::Array(expected));
     assert_eq!(server.local.groups.lock().unwrap().len(), 1);
     server.stop(BUFFERS_BYTES_MAX);
 }

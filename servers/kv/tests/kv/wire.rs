@@ -331,7 +331,7 @@ fn a_pipeline_larger_than_the_socket_buffers_does_not_deadlock() {
         client.send(&[b"ECHO".as_slice(), value]).unwrap();
     }
     for value in values {
-        assert!(client.receive().unwrap() == Answer::Bulk(value));
+        assert_eq!(client.receive().unwrap(), Answer::Bulk(value));
     }
     server.stop(BUFFERS_BYTES_MAX);
 }

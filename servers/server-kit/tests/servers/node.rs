@@ -1,12 +1,13 @@
 //! The files and ports of one server, and its clients.
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, LazyLock};
-use std::{env, fs};
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -20,7 +21,7 @@ pub(crate) const FILES_MAX: usize = 256;
 /// The directory of the programs. With an example, cargo selects the features of
 /// `cargo test --workspace`, so it builds no library again.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let profile = env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    let profile = testkit::profile();
     let mut cargo = testkit::cargo_build(&profile);
     for server in &SERVERS {
         let example = server.program.strip_prefix("examples/");

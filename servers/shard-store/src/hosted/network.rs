@@ -80,7 +80,7 @@ fn failure(error: ClientError) -> Failure {
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("a message can be encoded").into()
+    postcard::to_vec(message).expect("a message can be encoded").into()
 }
 
 impl Network {

@@ -38,7 +38,7 @@ pub(super) fn chunks(mut records: impl Iterator<Item = Record>) -> impl Iterator
             {
                 let start = bytes.len();
                 bytes.extend([0; 8]);
-                bytes = postcard::to_extend(&record, bytes).expect("a record can be encoded");
+                postcard::to_extend(&record, &mut bytes).expect("a record can be encoded");
                 let length = (bytes.len() - start - 8) as u64;
                 bytes[start..start + 8].copy_from_slice(&length.to_le_bytes());
             }
@@ -79,7 +79,7 @@ impl Shard {
 
     /// Adds the whole records in `pending` to the state, and removes them from it. Returns whether
     /// one was a header.
-    pub(super) fn load(&mut self, pending: &mut Vec<u8>) -> postcard::Result<bool> {
+    pub(super) fn load(&mut self, pending: &mut Vec<u8>) -> io::Result<bool> {
         let mut rest = &pending[..];
         let mut has_header = false;
         while let Some((length, after)) = rest.split_first_chunk()
@@ -87,7 +87,7 @@ impl Shard {
                 after.split_at_checked(u64::from_le_bytes(*length) as usize)
         {
             rest = after;
-            match postcard::from_bytes(record)? {
+            match postcard::from_bytes(record).map_err(io::Error::other)? {
                 Record::Header(header, forgotten) => {
                     self.header = header;
                     self.table.forgotten = forgotten;
@@ -117,7 +117,7 @@ impl Restore {
     /// Adds the next chunk.
     pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.pending.extend_from_slice(chunk);
-        self.is_complete |= self.shard.load(&mut self.pending).map_err(io::Error::other)?;
+        self.is_complete |= self.shard.load(&mut self.pending)?;
         Ok(())
     }
 

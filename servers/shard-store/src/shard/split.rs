@@ -75,7 +75,7 @@ impl Shard {
             let at = key::boundary(key);
             if last.replace(at) != Some(at) && before > 0 && span.can_split_at(at) {
                 let smaller = before.min(self.table.bytes - before);
-                best = best.max(Some((smaller, at)).filter(|_| smaller > bytes_max / 8));
+                best = best.max((smaller > bytes_max / 8).then_some((smaller, at)));
                 if smaller < before {
                     break;
                 }

@@ -18,7 +18,7 @@ use crate::shard::{Command, Query, Reply};
 /// A shard whose clock is further ahead of the hosts' is reported. Snapshots lead by less.
 pub(crate) const AHEAD_MAX: Duration = Duration::from_secs(3);
 /// A skip must leave about ten years of timestamps.
-const TIME_LEFT_MIN: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const TIME_LEFT_MIN: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// One state of a span, which [`Store::scan_at`] reads in any number of pages.
 #[derive(Clone, Copy, Debug)]

@@ -18,7 +18,9 @@ pub(super) fn frame(bytes: &[u8]) -> Bytes {
 }
 
 pub(super) fn header(spans: &[&Span]) -> Bytes {
-    frame(&postcard::to_extend(spans, MAGIC.to_vec()).expect("spans can be encoded"))
+    let mut header = MAGIC.to_vec();
+    postcard::to_extend(spans, &mut header).expect("spans can be encoded");
+    frame(&header)
 }
 
 pub(super) struct Reader<'a> {

@@ -190,7 +190,7 @@ impl<E: Environment> Scratch<E> {
         };
         let ops = keys.iter().flat_map(both).collect();
         let outcomes = self.read(ops).await?;
-        for (key, pair) in keys.iter().zip(outcomes.chunks_exact(2)) {
+        for (key, pair) in keys.iter().zip(outcomes.as_chunks::<2>().0) {
             self.grow(key.len() + pair[0].bytes() + ENTRY_BYTES, 0)?;
             self.copies.insert(key.clone(), KeyCopy::new(&pair[0], &pair[1]));
         }

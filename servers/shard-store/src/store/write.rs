@@ -144,8 +144,7 @@ impl<E: Environment> Store<E> {
         command: Command,
         backoff: Option<Backoff>,
     ) -> Result<(Vec<Outcome>, Timestamp), Stop> {
-        let size =
-            postcard::serialize_with_flavor(&command, postcard::ser_flavors::Size::default());
+        let size = postcard::serialized_size(&command);
         if size.is_ok_and(|bytes| bytes > COMMAND_BYTES_MAX) {
             return Err(Stop::Refused(Setback::Fail(StoreError::TooLarge)));
         }

@@ -91,7 +91,7 @@ fn a_pipeline_whose_replies_exceed_one_transaction_applies_each_command_once() {
     assert_eq!(client.call(&["SET", "big", &value]).unwrap(), Reply::ok());
     client.send_raw("GET big\r\nINCR n\r\n".repeat(8).as_bytes()).unwrap();
     for count in 1..=8 {
-        assert!(client.receive().unwrap() == Reply::bulk(&value));
+        assert_eq!(client.receive().unwrap(), Reply::bulk(&value));
         assert_eq!(client.receive().unwrap(), Reply::Integer(count));
     }
     check_pipelined(&mut client, "MGET big big big big => -TOOLARGE\nINCR n => :9");

@@ -288,7 +288,7 @@ impl Environment for Host {
         self.replicate(retire).await
     }
 
-    async fn rebalance(&self) -> Result<(), Failure> {
-        Ok(())
+    fn rebalance(&self) -> impl Future<Output = Result<(), Failure>> {
+        core::future::ready(Ok(()))
     }
 }

@@ -177,7 +177,7 @@ impl Source {
     async fn open(entry: FetchPartition, leader: Leader) -> Self {
         let leader = epochs::check(leader, entry.current_leader_epoch);
         let replica = check_offset(leader, entry.fetch_offset).await;
-        let bounds = replica.as_deref().map(Replica::bounds).unwrap_or_default();
+        let bounds = replica.as_deref().map_or_default(Replica::bounds);
         Self { next_offset: entry.fetch_offset, entry, replica, bounds, records: Bytes::new() }
     }
 

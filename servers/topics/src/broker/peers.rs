@@ -136,7 +136,7 @@ impl Broker {
                 is_disk_low: self.host().is_disk_low(),
             };
             let report = (report, scanner.lagging(&self));
-            let report = postcard::to_stdvec(&report).expect("a report can be encoded");
+            let report = postcard::to_vec(&report).expect("a report can be encoded");
             self.host().publish_load(report.into());
 
             *self.partitions().low_disks.lock() = self.low_disks();

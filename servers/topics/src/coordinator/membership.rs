@@ -361,7 +361,7 @@ impl Membership {
 
         if !self.members.get(&self.leader).is_some_and(|leader| leader.has_joined) {
             let successor = self.members.iter().find(|(_, member)| member.has_joined);
-            self.leader = successor.map(|(id, _)| id.clone()).unwrap_or_default();
+            self.leader = successor.map_or_default(|(id, _)| id.clone());
         }
         self.protocol = self.preferred_protocol().unwrap_or_default().to_owned();
 

@@ -34,7 +34,7 @@ pub const GROUP: GroupId = GroupId::new(1);
 /// The kind of [`GROUP`].
 pub const KIND: &str = "coordinator";
 /// How long the offsets of a group without members are kept by default.
-pub const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub const OFFSETS_RETENTION: Duration = Duration::from_hours(7 * 24);
 
 /// Registers [`KIND`].
 pub fn register(kinds: Kinds) -> Kinds {

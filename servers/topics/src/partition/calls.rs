@@ -22,7 +22,7 @@ pub async fn timeline_end(
     current: Timeline,
 ) -> Option<i64> {
     let placement = host.placement(group)?;
-    let request = Bytes::from(postcard::to_stdvec(&(VERSION, placement.group.number())).ok()?);
+    let request = Bytes::from(postcard::to_vec(&(VERSION, placement.group.number())).ok()?);
 
     for voter in placement.voters {
         if let Ok(reply) = host.call(voter, request.clone(), TIMEOUT).await
@@ -47,5 +47,5 @@ async fn answer(host: HostService, request: Bytes) -> Option<Bytes> {
     let view = client.query(()).await.ok()?;
 
     let view = view.borrow();
-    postcard::to_stdvec(&(&view.timelines, view.log.bounds.end_offset)).ok().map(Bytes::from)
+    postcard::to_vec(&(&view.timelines, view.log.bounds.end_offset)).ok().map(Bytes::from)
 }

@@ -66,7 +66,8 @@ pub struct Codec;
 
 impl CommandCodec<Command> for Codec {
     fn encode(&self, command: &Command) -> Result<Bytes, CodecError> {
-        let fields = postcard::to_extend(command, vec![VERSION]).map_err(invalid)?;
+        let mut fields = vec![VERSION];
+        postcard::to_extend(command, &mut fields).map_err(invalid)?;
         let mut parts = vec![&fields[..]];
         if let Command::Append(append) = command {
             parts.extend(append.batches.iter().map(|batch| &batch[..]));

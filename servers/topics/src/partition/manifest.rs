@@ -119,7 +119,9 @@ pub(super) fn discard_unlisted(log: &Log) -> io::Result<()> {
 
 /// Encodes a manifest or a state, between a version and a checksum.
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    checksum::append(postcard::to_extend(value, vec![VERSION]).expect("a vector has room"))
+    let mut bytes = vec![VERSION];
+    postcard::to_extend(value, &mut bytes).expect("a vector has room");
+    checksum::append(bytes)
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], source: &Path) -> io::Result<T> {

@@ -101,7 +101,7 @@ pub struct PartitionOptions {
 impl Default for PartitionOptions {
     fn default() -> Self {
         Self {
-            producer_expiry: Duration::from_secs(24 * 3600),
+            producer_expiry: Duration::from_hours(24),
             retention_interval: Duration::from_secs(1),
             open_files_max: 128,
         }

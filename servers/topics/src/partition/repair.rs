@@ -198,7 +198,7 @@ impl StateFiles for Files {
 /// Encodes a place in a segment, for a peer or for the next step of the scrub.
 fn encode_place(segment: &Segment, cursor: Cursor) -> Vec<u8> {
     let fields = (VERSION, segment.summary.base_offset, cursor.offset, cursor.position);
-    postcard::to_stdvec(&fields).expect("a vector has room")
+    postcard::to_vec(&fields).expect("a vector has room")
 }
 
 /// Returns the segment's base offset, and the place in it.

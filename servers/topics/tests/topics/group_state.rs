@@ -443,11 +443,7 @@ fn the_encoding_of_commands_is_pinned() {
         (rewind(RESTORED, 9), "0501100174031012"),
         (Command::Track([(PARTITION, ORIGINAL)].into()), "0601100710"),
     ] {
-        assert_eq!(
-            postcard::to_stdvec(&command).unwrap(),
-            crate::codec::from_hex(hex),
-            "{command:?}"
-        );
+        assert_eq!(postcard::to_vec(&command).unwrap(), crate::codec::from_hex(hex), "{command:?}");
     }
 }
 
@@ -466,7 +462,7 @@ fn the_commands_of_level_1_are_pinned() {
         (change(Change::DeleteOffsets(offsets)), "010710050167060101740110"),
         (change(Change::CommitWithEpochs(caller("a", 2), Vec::new())), "010710050167070161000400"),
     ] {
-        assert_eq!(postcard::to_stdvec(&command).unwrap(), crate::codec::from_hex(hex));
+        assert_eq!(postcard::to_vec(&command).unwrap(), crate::codec::from_hex(hex));
         assert_eq!(ConsumerGroups::level_of(&command), 1);
     }
 }

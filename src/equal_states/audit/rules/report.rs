@@ -86,7 +86,7 @@ impl Fingerprint {
 
     /// Returns a hash that is equal for equal states with the same fields.
     pub(crate) fn digest(&self) -> u64 {
-        let bytes = postcard::to_stdvec(&(self.explicit, &self.fields));
+        let bytes = postcard::to_vec(&(self.explicit, &self.fields));
         let mut digest = Digest::new();
         digest.write(&bytes.expect("a fingerprint is plain data"));
         digest.finish()
@@ -263,7 +263,7 @@ impl AuditFrame {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("the frame holds only numbers and lists")
+        postcard::to_vec(self).expect("the frame holds only numbers and lists")
     }
 
     /// Accepts only what [`AuditFrame::encode`] writes, within the limits.

@@ -261,7 +261,7 @@ fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec
         Some(winner) => one.id == winner,
         None => one.may_be_kept_first(ranked.len(), electorate.members),
     });
-    let kept = first.map(|first| kept_beside(first, ranked)).unwrap_or_default();
+    let kept = first.map_or_default(|first| kept_beside(first, ranked));
 
     // An absent voter may hold the state that was preferred to this one.
     let was_passed_over = |one: &Candidate<'_>| one.has_lost || one.report.is_outranked;

@@ -81,8 +81,8 @@ impl SkipFrame {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = match &self.trailer {
-            Some(trailer) => postcard::to_stdvec(&(&self.body, trailer)),
-            None => postcard::to_stdvec(&self.body),
+            Some(trailer) => postcard::to_vec(&(&self.body, trailer)),
+            None => postcard::to_vec(&self.body),
         };
         bytes.expect("the frame holds only numbers and lists")
     }

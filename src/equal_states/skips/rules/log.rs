@@ -61,7 +61,7 @@ impl Log {
     }
 
     pub(super) fn skipped(&self, slot: Slot) -> Vec<u32> {
-        self.skips.get(&slot).map(|rounds| rounds.concat()).unwrap_or_default()
+        self.skips.get(&slot).map_or_default(|rounds| rounds.concat())
     }
 
     /// Returns the last build list and its slot, or an empty one.

@@ -75,7 +75,7 @@ impl Group {
 pub(super) struct GroupCommit {
     pub(super) batches: Vec<WriteBatch>,
     /// The groups in order, each with its number of batches.
-    pub(super) groups: SmallVec<[(GroupId, usize); 1]>,
+    pub(super) groups: SmallVec<(GroupId, usize), 1>,
     pub(super) bytes: usize,
 }
 

@@ -58,7 +58,7 @@ impl HttpConnector for Http {
 #[async_trait]
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let server = request.uri().authority().map_or_default(ToString::to_string);
         let mut response = self.client.call(request).await.map_err(|error| {
             let of_tls = Cause::of_tls(&error, &server);
             self.has_failed.fetch_or(of_tls.is_some(), Ordering::Relaxed);

@@ -31,7 +31,7 @@ pub(super) struct Deps<'a> {
 
 /// A value for each peer. Two are inline, because on a host of many groups each pointer that a step
 /// follows is a cache miss.
-type PerPeer<T> = SmallVec<[(ReplicaId, T); 2]>;
+type PerPeer<T> = SmallVec<(ReplicaId, T), 2>;
 
 /// Returns a peer's value, which starts as the default.
 fn entry<T: Default>(values: &mut PerPeer<T>, peer: ReplicaId) -> &mut T {

@@ -65,7 +65,7 @@ impl Hosting {
         }
 
         let agreements = &mut hosted.agreements;
-        let mut reaches = SmallVec::<[_; 4]>::new();
+        let mut reaches = SmallVec::<_, 4>::new();
         let peers = deps.replica.peers();
         agreements.retain(|(id, _)| peers.contains(id));
 

@@ -359,8 +359,7 @@ impl Scheduler {
             return None;
         }
 
-        let command =
-            timer.payload.as_ref().map(|payload| payload.bytes.clone()).unwrap_or_default();
+        let command = timer.payload.as_ref().map_or_default(|payload| payload.bytes.clone());
         Some(DueTimer { timer, command })
     }
 

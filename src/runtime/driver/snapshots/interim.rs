@@ -16,7 +16,7 @@ impl Snapshots {
     /// Returns the time that commands have taken since the start, with the batch in progress.
     fn work(env: &Env, now: Time) -> Duration {
         let meter = &env.shared.meters.apply_time;
-        meter.total() + meter.batch_began().map(|began| now.since(began)).unwrap_or_default()
+        meter.total() + meter.batch_began().map_or_default(|began| now.since(began))
     }
 
     pub(super) fn is_interim_due(&self, env: &Env, applied: Slot, now: Time) -> bool {

@@ -89,7 +89,7 @@ impl Timing {
 
     pub(super) fn round_trip_to(&self, peer: ReplicaId) -> Duration {
         let measured = self.measured.iter().find(|(_, id)| *id == peer);
-        measured.map(|(time, _)| *time).unwrap_or_default()
+        measured.map_or_default(|(time, _)| *time)
     }
 
     /// Returns the time for which a peer is waited for.
@@ -165,7 +165,7 @@ impl Timing {
     /// Returns the delays that call for a longer election timeout than is configured.
     pub(super) fn slowness(&self) -> Slowness {
         let write = self.delays.write;
-        let round_trip = self.farthest.map(|(time, _)| time).unwrap_or_default();
+        let round_trip = self.farthest.map_or_default(|(time, _)| time);
         let is_slow = |delays| self.timeouts.stretch(&delays) > 1;
         let is_far = is_slow(Delays { round_trip, ..Delays::default() });
 
@@ -241,7 +241,7 @@ impl Timing {
         }
         let measured = self.measured.iter().copied();
         let farthest = measured.filter(|(time, id)| self.counts(*time, *id, replica)).max();
-        let to_all = farthest.map(|(time, _)| time).unwrap_or_default();
+        let to_all = farthest.map_or_default(|(time, _)| time);
         let to_quorum = self.round_trip_to_quorum(env, replica, now).unwrap_or(to_all);
         let to_leader = env.leader.map(|ballot| self.round_trip_to(ballot.leader()));
         let delays = with(to_quorum.max(to_leader.unwrap_or_default()));

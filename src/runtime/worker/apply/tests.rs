@@ -76,8 +76,7 @@ impl StateMachine for Scribe {
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let log = self.log.lock().unwrap().clone();
-        let bytes =
-            postcard::to_stdvec(&log.iter().map(|(_, command)| *command).collect::<Vec<_>>());
+        let bytes = postcard::to_vec(&log.iter().map(|(_, command)| *command).collect::<Vec<_>>());
         Ok(stream::iter([Ok(Bytes::from(bytes.unwrap()))]).boxed())
     }
 
@@ -221,7 +220,7 @@ fn request(number: u64, request: u64, below: u64, command: u64) -> Command {
         request: RequestNumber::new(number),
         acknowledged_below: RequestNumber::new(below),
         is_group: false,
-        payload: postcard::to_stdvec(&command).unwrap().into(),
+        payload: postcard::to_vec(&command).unwrap().into(),
     }
 }
 
@@ -348,7 +347,7 @@ async fn each_caller_in_a_run_gets_its_own_reply_also_on_a_retry() {
 }
 
 fn value(slot: u64, command: u64) -> Work {
-    let payload = postcard::to_stdvec(&command).unwrap();
+    let payload = postcard::to_vec(&command).unwrap();
     let command = Command::apply(ClientId::new(1), RequestNumber::new(command), payload.into());
     let batch = paxos_core::value::Batch::new(LogClock::from_millis(10), vec![command]);
     Work::Value(Slot::new(slot), Value::Batch(batch))

@@ -4,7 +4,6 @@
 //! reset the timer. Every node reads it, and so notices a wrong key before it has to lead. A backup
 //! continues if its node stops leading: two at once cost only a duplicate.
 
-use core::convert::Infallible;
 use core::mem;
 use core::time::Duration;
 use std::sync::atomic::Ordering;
@@ -65,7 +64,7 @@ pub(super) async fn run(schedule: &Schedule<'_>) {
 }
 
 /// Shows the newest backup while the node is not ready, when an operator may consider a restore.
-pub(super) async fn keep_listing(schedule: &Schedule<'_>) -> Infallible {
+pub(super) async fn keep_listing(schedule: &Schedule<'_>) -> ! {
     let taking = Taking::new(schedule);
     let mut backoff = schedule.backoff();
     loop {
@@ -162,7 +161,7 @@ impl<'a> Taking<'a> {
 }
 
 /// Reports a step that takes long, or that is waiting out an outage.
-async fn watch(schedule: &Schedule<'_>, progress: &Progress) -> Infallible {
+async fn watch(schedule: &Schedule<'_>, progress: &Progress) -> ! {
     let started = Instant::now();
     let limit = schedule.interval.max(PAUSE_MAX);
     let mut previous_error = None;

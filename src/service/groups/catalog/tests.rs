@@ -197,7 +197,7 @@ fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
         assert!(leaders.iter().all(is_even), "{leaders:?}");
 
         let entries: Vec<_> = catalog.entries().collect();
-        for run in entries.chunks_exact(12) {
+        for run in entries.as_chunks::<12>().0 {
             assert!(run.iter().any(|(_, entry)| entry.target.contains(&id(hosts))), "{}", run[0].0);
         }
     }

@@ -11,7 +11,6 @@ mod scrub;
 mod storage;
 mod whole;
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -57,7 +56,7 @@ impl Groups {
         group: GroupId,
         dir: &StateDir,
         node: Option<&Shared>,
-    ) -> Infallible {
+    ) -> ! {
         if let Some(node) = node.filter(|_| dir.is_in_use()) {
             Box::pin(LocalReplica { groups: self, group, dir, node }.repair_until_stopped()).await;
         }

@@ -1,6 +1,5 @@
 //! Carries out the repairs of [`crate::StateFiles`], with bytes from any peer that has them.
 
-use core::convert::Infallible;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -60,7 +59,7 @@ fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
 }
 
 impl LocalReplica<'_> {
-    pub(super) async fn keep_repairing_parts(&self) -> Infallible {
+    pub(super) async fn keep_repairing_parts(&self) -> ! {
         loop {
             self.dir.repair_requested().await;
             Box::pin(self.repair_parts()).await;

@@ -19,7 +19,7 @@ const VERIFY: u8 = 1;
 /// The reply to [`VERIFY`] of a replica that can be a source. Any refusal is empty.
 const INTACT: &[u8] = &[1];
 /// The peer reads its whole state. The call ends earlier if its host goes down.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const VERIFY_TIMEOUT: Duration = Duration::from_hours(6);
 
 impl LocalReplica<'_> {
     /// Returns the hosts of the other members.

@@ -4,7 +4,6 @@
 //! One task serves the whole host. It sends nothing to a replica whose files are intact, so an idle
 //! group stays quiescent.
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -32,15 +31,15 @@ struct Scrub<'a> {
     storage: Option<ScrubbedStorage<'a>>,
 }
 
-pub(super) async fn run(groups: &Groups, scrubber: Option<Scrubber>) -> Infallible {
+pub(super) async fn run(groups: &Groups, scrubber: Option<Scrubber>) -> ! {
     let Some(interval) = groups.settings.scrub_interval else {
-        return core::future::pending().await;
+        core::future::pending::<!>().await;
     };
     sleep(interval.min(FIRST_DELAY)).await;
 
     let storage = scrubber.map(|scrubber| ScrubbedStorage::new(groups, scrubber));
     let scrub = Scrub { groups, storage };
-    let Some(storage) = &scrub.storage else { return scrub.repeat(interval).await };
+    let Some(storage) = &scrub.storage else { scrub.repeat(interval).await };
     tokio::select! {
         never = scrub.repeat(interval) => never,
         never = storage.keep_replacing_lost_files() => never,
@@ -48,7 +47,7 @@ pub(super) async fn run(groups: &Groups, scrubber: Option<Scrubber>) -> Infallib
 }
 
 impl Scrub<'_> {
-    async fn repeat(&self, interval: Duration) -> Infallible {
+    async fn repeat(&self, interval: Duration) -> ! {
         let meters = &self.groups.damage_meters;
         let problems = &self.groups.hosts.problems;
         loop {
@@ -63,7 +62,7 @@ impl Scrub<'_> {
                     problems.clear(SCRUB_FAILED);
                     sleep(interval.saturating_sub(began.elapsed())).await;
                 }
-                Err(_) if self.groups.is_closed() => return core::future::pending().await,
+                Err(_) if self.groups.is_closed() => core::future::pending::<!>().await,
                 Err(error) => {
                     let cause = format!("the scrub cannot verify all files: {error}");
                     let remedy = "correct the cause; the scrub tries again by itself";

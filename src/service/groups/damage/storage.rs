@@ -5,7 +5,6 @@
 //!
 //! - A damaged file is deleted only as an intact one is: when durable snapshots have made it obsolete.
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
@@ -88,7 +87,7 @@ impl<'a> ScrubbedStorage<'a> {
         ));
     }
 
-    pub(super) async fn keep_replacing_lost_files(&self) -> Infallible {
+    pub(super) async fn keep_replacing_lost_files(&self) -> ! {
         loop {
             // Cannot fail: `self` holds the sender.
             drop(self.lost.subscribe().wait_for(|lost| !lost.is_empty()).await);

@@ -1,14 +1,12 @@
 //! Decides when a replica may delete a damaged state, to fetch a whole image in its place.
 
-use core::convert::Infallible;
-
 use tokio::time::sleep;
 
 use super::meters::Place;
 use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
 
 impl LocalReplica<'_> {
-    pub(super) async fn keep_replacing_state(&self) -> Infallible {
+    pub(super) async fn keep_replacing_state(&self) -> ! {
         loop {
             self.dir.until_damaged().await;
             self.groups.damage_meters.count_found(Place::State);

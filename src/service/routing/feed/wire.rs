@@ -21,7 +21,7 @@ enum Head {
 }
 
 pub(super) fn encode_position(from: Option<FeedPosition>) -> Bytes {
-    from.map(|from| from.to_string()).unwrap_or_default().into()
+    from.map_or_default(|from| from.to_string()).into()
 }
 
 pub(super) fn decode_position(request: &[u8]) -> Result<Option<FeedPosition>, Rejection> {
@@ -39,7 +39,7 @@ pub(super) fn decode_call(body: &[u8]) -> Option<(GroupId, Option<FeedPosition>)
 }
 
 pub(super) fn encode(fetched: Fetched) -> Outcome {
-    let records = fetched.as_ref().map(|page| page.records.clone()).unwrap_or_default();
+    let records = fetched.as_ref().map_or_default(|page| page.records.clone());
     let head = match fetched {
         Ok(Page { next, .. }) => Head::Page { next },
         Err(StreamEnd::Trimmed { first }) => Head::Trimmed { first: first.number() },
@@ -51,7 +51,7 @@ pub(super) fn encode(fetched: Fetched) -> Outcome {
         Err(StreamEnd::Rejected(rejection)) => return Err(ClientError::Rejected(rejection)),
     };
 
-    let mut payload = postcard::to_extend(&head, Vec::new()).expect("texts and numbers encode");
+    let mut payload = postcard::to_vec(&head).expect("texts and numbers encode");
     payload.extend_from_slice(&records);
     Ok(Done { slot: Slot::ZERO, payload: payload.into() })
 }

@@ -37,7 +37,7 @@ impl Build {
     #[cfg(feature = "tables")]
     pub(super) fn current() -> Self {
         let process = crate::sim::cluster::world::Process::current();
-        let name = process.map(|process| process.to_string()).unwrap_or_default();
+        let name = process.map_or_default(|process| process.to_string());
         let is_named = |build: &Self| build.prefix().is_some_and(|prefix| name.contains(prefix));
         [Self::Faulty, Self::Corrected, Self::Strict].into_iter().find(is_named).unwrap_or_default()
     }

@@ -41,9 +41,9 @@ impl Release {
 
     /// Returns the release of the process that this thread is running.
     pub(super) fn current() -> Self {
-        let name = Process::current().map(|process| process.to_string()).unwrap_or_default();
+        let name = Process::current().map_or_default(|process| process.to_string());
         let number = name.split_once(LABEL).and_then(|(_, rest)| rest.get(..1)?.parse().ok());
-        number.map(Self).unwrap_or_default()
+        number.map_or_default(Self)
     }
 }
 

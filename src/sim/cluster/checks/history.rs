@@ -200,7 +200,7 @@ impl History {
         acknowledged: Head,
     ) {
         let timeline = self.timelines.entry((cluster, group)).or_default();
-        timeline.floor = acknowledged.last().map(|entry| entry.cx.slot()).unwrap_or_default();
+        timeline.floor = acknowledged.last().map_or_default(|entry| entry.cx.slot());
     }
 
     /// Records an order to replace a group with a successor that has at least `kept`.

@@ -67,7 +67,7 @@ impl Head {
     pub(crate) fn prefix_while(self, matches: impl Fn(&Entry) -> bool) -> Self {
         let entries: Vec<_> = self.entries().collect();
         let kept = entries.iter().rev().take_while(|entry| matches(entry));
-        kept.last().map(|entry| entry.head).unwrap_or_default()
+        kept.last().map_or_default(|entry| entry.head)
     }
 }
 

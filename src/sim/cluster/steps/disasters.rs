@@ -85,7 +85,7 @@ type Exported = (Result<BackupInfo, String>, Heads);
 
 fn acknowledged(site: &Site, node: &Node) -> Heads {
     let cluster = format_of(&node.machine.disk(), LOG).map(|format| format.cluster);
-    cluster.map(|cluster| site.history.borrow().heads(cluster)).unwrap_or_default()
+    cluster.map_or_default(|cluster| site.history.borrow().heads(cluster))
 }
 
 async fn export_running(site: &Site, node: &Node, file: &str, as_is: bool) -> Exported {

@@ -41,7 +41,7 @@ pub(super) fn watch_panics() {
                 if !process.world().shared.options.tolerates_panics {
                     process.world().fail(WorldFailure::Panic {
                         process: process.to_string(),
-                        location: info.location().map(ToString::to_string).unwrap_or_default(),
+                        location: info.location().map_or_default(ToString::to_string),
                         message,
                     });
                 }

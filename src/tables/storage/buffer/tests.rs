@@ -50,7 +50,7 @@ fn applied(mut state: State, writes: Writes) -> io::Result<State> {
     for (key, value) in BTreeMap::from_iter(writes) {
         let row = value.map(|value| Row { hash: crc32c::crc32c(&value).into(), value });
         let [old, new] = [state.head(&key)?, row.as_ref().map(Row::head)]
-            .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
+            .map(|head| head.map_or_default(|head| Totals::of(&key, head)));
         let table = Arc::make_mut(&mut state.summary).tables.entry(String::new()).or_default();
         table.totals = table.totals.minus(old).plus(new);
         layer.replace(key, Some(row));

@@ -124,7 +124,7 @@ impl<'a> Walker<'a> {
     /// Integers share a class if the same integer types can hold them.
     #[inline]
     fn integer(&mut self, class: Class, magnitude: u128) -> Result<(), Fault> {
-        let bits = u64::from(u128::BITS - magnitude.leading_zeros());
+        let bits = u64::from(magnitude.bit_width());
         self.shape(class, if self.is_name { magnitude as u64 } else { bits / 8 + bits.div_ceil(8) })
     }
 

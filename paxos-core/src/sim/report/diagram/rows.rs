@@ -122,7 +122,7 @@ impl<'a> Rows<'a> {
             match &record.event {
                 Event::Sent { to, .. } => leaving.entry((at, *to)).or_default().push(index),
                 Event::Received { from, .. } => {
-                    let ways = leaving.get(&(*from, at)).map(Vec::as_slice).unwrap_or_default();
+                    let ways = leaving.get(&(*from, at)).map_or_default(Vec::as_slice);
                     let same = |sent: &&usize| self.events[**sent].message == *message;
                     let unmet = |sent: &&usize| self.events[**sent].others.is_empty();
                     let sent = ways.iter().filter(same).find(unmet);

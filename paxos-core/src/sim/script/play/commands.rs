@@ -313,7 +313,7 @@ impl Player {
             return Ok(());
         }
 
-        let violation = cluster.violation().map(ToString::to_string).unwrap_or_default();
+        let violation = cluster.violation().map_or_default(ToString::to_string);
         Err(format!("timed out waiting for: {}\n{violation}\n{}", words.join(" "), last(cluster)))
     }
 

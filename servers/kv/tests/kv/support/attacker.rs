@@ -1,6 +1,7 @@
 //! The attacker for the tests in `hostile.rs`: one thread, limited to a quarter of a core.
 //!
 //! It targets each test replica's peer port in turn, over QUIC and TCP.
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
 use std::collections::VecDeque;
 use std::fs;
@@ -125,7 +126,7 @@ impl Attacker {
             let next = state.wrapping_mul(6_364_136_223_846_793_005);
             Some(next.wrapping_add(1_442_695_040_888_963_407))
         };
-        let last = self.random.fetch_update(Ordering::Relaxed, Ordering::Relaxed, step);
+        let last = self.random.try_update(Ordering::Relaxed, Ordering::Relaxed, step);
         last.unwrap() >> 24
     }
 

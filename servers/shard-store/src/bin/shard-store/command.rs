@@ -201,7 +201,7 @@ impl<'a> Call<'a> {
             b"MSET" => {
                 let given = self.arguments.len();
                 wrong_number_unless(given > 0 && given.is_multiple_of(2), self.name)?;
-                let ops = self.arguments.chunks_exact(2).map(|pair| {
+                let ops = self.arguments.as_chunks::<2>().0.iter().map(|pair| {
                     let action = Action::Set(string(&pair[1])?, Condition::Always);
                     self.key(&pair[0]).map(|key| Op { key, action })
                 });

@@ -125,8 +125,8 @@ impl jobs::Workspace for Workspace {
         self.0.commit(watcher).await.map_err(classify)
     }
 
-    async fn abandon(self) -> bool {
+    fn abandon(self) -> impl Future<Output = bool> {
         self.0.abandon();
-        false
+        ready(false)
     }
 }

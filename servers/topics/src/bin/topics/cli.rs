@@ -27,7 +27,7 @@ servers/topics/docs/operations.md lists the limits and the differences from Kafk
 /// One broker's leader hints must fit in its gossip.
 const PARTITIONS_MAX: i64 = 16_384;
 const DURATION_MIN: Duration = Duration::from_millis(10);
-const DURATION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
+const DURATION_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// Replicated topics that speak the Kafka protocol
 ///

@@ -1,4 +1,5 @@
 //! The order of responses, bad input, limits and TLS.
+#![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 
 use std::fs;
 use std::sync::Arc;

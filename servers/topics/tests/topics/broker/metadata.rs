@@ -135,7 +135,7 @@ fn version_1_of_commands_and_state_is_pinned() {
 
     let image = b"\0\x01\x2000000000000000000000000000000007\x8e\x80\x80\x01\
                   \x06\x04\x01\x01b\x02\x02\0\0\x01\x01a\x02\x13\x12\x01\x01k\x01v\0";
-    assert_eq!(postcard::to_stdvec(&state).unwrap(), image);
+    assert_eq!(postcard::to_vec(&state).unwrap(), image);
     assert!(postcard::from_bytes::<Command>(b"\x01\x07\0\x01").is_err());
 }
 
@@ -157,7 +157,7 @@ fn epochs_rise_and_producers_go_on_through_recreations_and_restores() {
 
     let timelines = restored.topics().groups().map(|id| (id, Timeline::first(2, id))).collect();
     let begin = Action::BeginEpochs(timelines);
-    assert_eq!(postcard::to_stdvec(&begin).unwrap(), [2, 2, 16, 2, 16, 17, 2, 17]);
+    assert_eq!(postcard::to_vec(&begin).unwrap(), [2, 2, 16, 2, 16, 17, 2, 17]);
     for millis in [NOW + 5000, NOW + 9000] {
         apply_at_level(1, &mut restored, 2, millis, begin.clone());
         assert_eq!(epoch(&restored), epoch(&original) + 4);

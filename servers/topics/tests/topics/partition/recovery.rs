@@ -177,7 +177,7 @@ async fn golden_formats_are_unchanged() {
     let append = Command::Append(fixture.command((0..3).map(numbered)));
     for command in [append, Command::Expire(fixture.timeline, expiry), Command::DeleteBelow(1)] {
         bytes.extend(Codec.encode(&command).unwrap());
-        bytes.extend(postcard::to_stdvec(&fixture.apply(command).await).unwrap());
+        bytes.extend(postcard::to_vec(&fixture.apply(command).await).unwrap());
     }
 
     fixture.sync().await;

@@ -23,7 +23,7 @@ use crate::types::error::MakeSnapshotError;
 /// The problem that lasts from a failed image until one succeeds, or for [`FAILURE_MEMORY`].
 const IMAGE_FAILED: &str = "image_failed";
 /// Longer than the longest backoff between attempts.
-const FAILURE_MEMORY: Duration = Duration::from_secs(900);
+const FAILURE_MEMORY: Duration = Duration::from_mins(15);
 
 /// The full image being written.
 #[derive(Debug)]

@@ -277,7 +277,7 @@ impl Snapshots {
             return self.close_view(id, "the membership after its slot is not known yet");
         };
         meta.bytes = state_bytes;
-        meta.digest = entry.peer().map(|(_, token)| token).unwrap_or_default();
+        meta.digest = entry.peer().map_or_default(|(_, token)| token);
         entry.meta = Some(meta.clone());
         entry.views = views;
 

@@ -79,7 +79,7 @@ fn leader_whose_disk_alone_stalls_steps_down() {
 
     drop(cluster.run(async { timeout(SECOND, leader.add(10)).await }));
     cluster.world.run_for(3 * SECOND).unwrap();
-    assert!(cluster.leader().unwrap().1.leader() != ballot.leader());
+    assert_ne!(cluster.leader().unwrap().1.leader(), ballot.leader());
 }
 
 #[test]

@@ -9,10 +9,10 @@ static ALLOCATOR: Allocator<System> = Allocator::system();
 
 /// Returns the number of allocations and reallocations of this process while `work` runs.
 pub(crate) async fn during(work: impl Future<Output = ()>) -> u64 {
-    let session = Session::new();
+    let session = Session::new().no_stdout().no_file();
     {
         let operation = session.operation("work");
-        let _span = operation.measure_process();
+        let _span = operation.measure_process().iterations(1);
         work.await;
     }
 

@@ -77,7 +77,7 @@ fn tidy_one_word_per_concept() {
     let faults = lines_where(&libraries(), |_, line| {
         let getter = line.contains("fn get_") && !line.contains("fn get_mut(");
         // That name is redb's, and concerns its file, not the log.
-        let line = &line.replace("redb.compact()", "");
+        let line = &line.replace("redb.compact(", "");
         getter || identifiers(line).any(|identifier| banned.contains(identifier))
     });
     assert_none(&faults, "use the terms of docs/glossary.md, and no `get_` prefix");

@@ -56,7 +56,10 @@ fn operator_on_another_machine_sees_all_members_and_replaces_a_dead_one() {
     });
     succeeds(&site, "remove --replica 3");
     site.wait_for_voters(1, &[1, 2, 4]);
-    assert!(text(&succeeds(&site, "health")).starts_with("healthy: all 3 members are ready"));
+    wait_for("three healthy members", || {
+        let health = text(&succeeds(&site, "health"));
+        health.starts_with("healthy: all 3 members are ready").then_some(())
+    });
 
     let is_logged = |line: &str| line.contains("caller=") && line.contains("remove");
     wait_for("the log", || {

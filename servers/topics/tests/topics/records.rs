@@ -136,14 +136,3 @@ fn decompression_stops_at_the_limit() {
         sample().compression(Compression::Zstd).with_payload(&from_hex("28b52ffd0090010000"));
     assert!(matches!(validate(huge_window), Err(BatchError::Decompression(_))));
 }
-
-#[test]
-fn the_bytes_that_detect_a_truncated_lz4_frame_cannot_complete_it() {
-    let record_ending_in_ff = from_hex("180000000101020008ffffffff");
-    let frame = compress(Compression::Lz4, &record_ending_in_ff);
-    let batch = Batch::new().record(0, "").compression(Compression::Lz4);
-    assert!(validate(batch.with_payload(&frame)).is_ok());
-
-    let error = validate(batch.with_payload(&frame[..frame.len() - 8])).unwrap_err();
-    assert!(error.to_string().ends_with("the LZ4 frame is truncated"), "{error}");
-}

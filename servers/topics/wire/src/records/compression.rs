@@ -100,19 +100,11 @@ fn append_snappy_block(block: &[u8], output: &mut Vec<u8>) -> Result<(), BatchEr
 
 /// The frame format limits a block to 4 MiB, and the decoder buffers at most three.
 fn decompress_lz4(input: &mut &[u8]) -> Result<Vec<u8>, BatchError> {
-    // The decoder also accepts the legacy format, and a frame that ends without its end mark, but
-    // consumers do not. It reaches the appended bytes only if the frame is incomplete.
-    const APPENDED: &[u8] = &[0xff; 4];
+    // The decoder also accepts the legacy format, but consumers do not.
     if !input.starts_with(LZ4_MAGIC) {
         return Err(damaged("the data is not an LZ4 frame"));
     }
-
-    let mut appended = APPENDED;
-    let output = read_within_limit(lz4_flex::frame::FrameDecoder::new(input.chain(&mut appended)))?;
-    if appended != APPENDED {
-        return Err(damaged("the LZ4 frame is truncated"));
-    }
-    Ok(output)
+    read_within_limit(lz4_flex::frame::FrameDecoder::new(input))
 }
 
 /// A new decoder's buffer grows with the output, whatever window the frame declares. The decoder

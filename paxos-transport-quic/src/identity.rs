@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::RwLock;
 use paxos_core::membership::KeyPin;
 use paxos_env::fs::{self, File, OpenOptions};
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -76,13 +76,14 @@ pub(crate) fn generate(error: rcgen::Error) -> IdentityError {
 }
 
 impl Identity {
-    /// Generates a key, without writing it to a file.
+    /// Generates a P-256 key, without writing it to a file.
     pub fn generate() -> Result<Self, IdentityError> {
         let key = if paxos_env::is_simulated() {
             // Cluster ids derive from keys, and ECDSA signatures are random even in length.
             ed25519::key_of(&core::array::from_fn(|_| paxos_env::random::next_u64() as u8))
         } else {
-            KeyPair::generate()
+            // rcgen's default is P-384, which makes every handshake far slower.
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         };
         Self::from_key(key.map_err(generate)?)
     }

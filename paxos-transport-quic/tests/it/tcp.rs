@@ -3,6 +3,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test picks the events that it waits for")]
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
+mod algorithms;
 mod attack;
 mod certificates;
 mod hostile;

@@ -21,7 +21,6 @@ use std::{fmt, future, io, thread};
 use futures::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard};
 pub use rustls;
-use rustls::ServerConfig;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -30,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, server};
 
-use self::options::Loaded;
+use self::options::{Configs, Loaded};
 pub use self::options::{Pem, TlsOptions};
 pub use self::socket::{Reader, Socket, Writer};
 pub use self::stream::TlsStream;
@@ -89,8 +88,8 @@ impl Tls {
         peer: Option<SocketAddr>,
     ) -> io::Result<TlsStream<S>> {
         let current = self.current.subscribe();
-        let config = Arc::clone(&current.borrow().config);
-        let handshake = timeout(HANDSHAKE_TIMEOUT, self.shake_hands(stream, config)).await?;
+        let configs = current.borrow().configs.clone();
+        let handshake = timeout(HANDSHAKE_TIMEOUT, self.shake_hands(stream, configs)).await?;
         let stream = handshake.inspect_err(|error| self.count_failure(peer, error))?;
 
         let chain = stream.get_ref().1.peer_certificates();
@@ -103,7 +102,7 @@ impl Tls {
     async fn shake_hands<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
-        config: Arc<ServerConfig>,
+        configs: Configs,
     ) -> io::Result<server::TlsStream<BufReader<S>>> {
         // The buffer only lets the stream be peeked. Longer reads pass it by.
         let stream = BufReader::with_capacity(1, stream);
@@ -116,6 +115,7 @@ impl Tls {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
+        let config = configs.choose(&hello.client_hello());
         // This call signs, which is the costly part.
         turn.compute(|| hello.into_stream(config)).await
     }

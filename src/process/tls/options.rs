@@ -9,17 +9,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_transport_quic::Identity;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::ring::{DEFAULT_CIPHER_SUITES, default_provider};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use crate::process::error::ProcessError;
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
+static FAST_GROUPS: [&dyn SupportedKxGroup; 2] = [X25519, SECP256R1];
 
 /// A source of certificates or of a key.
 #[derive(Clone, Eq, PartialEq)]
@@ -111,10 +113,30 @@ pub(super) struct Contents {
 /// One version of the files, ready for use.
 pub(super) struct Loaded {
     pub(super) contents: Contents,
-    pub(super) config: Arc<ServerConfig>,
+    pub(super) configs: Configs,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     /// The same key and certificates, for their expiry.
     pub(super) identity: Option<Identity>,
+}
+
+/// The configurations of a port, which differ only in the key exchange.
+///
+/// P-384 is far slower in ring than the other groups, but rustls picks it whenever both sides list
+/// it, at the price of another round trip. So only a client without the others is offered it.
+#[derive(Clone)]
+pub(super) struct Configs {
+    fast: Arc<ServerConfig>,
+    p384: Arc<ServerConfig>,
+}
+
+impl Configs {
+    pub(super) fn choose(self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let offered = hello.named_groups();
+        let lacks = |group: &&dyn SupportedKxGroup| {
+            offered.is_some_and(|offered| !offered.contains(&group.name()))
+        };
+        if FAST_GROUPS.iter().all(lacks) { self.p384 } else { self.fast }
+    }
 }
 
 impl TlsOptions {
@@ -146,21 +168,28 @@ impl TlsOptions {
         let key = PrivateKeyDer::from_pem_slice(&contents.key)
             .map_err(|_| self.key.unusable(&"it holds no unencrypted PEM private key"))?;
 
-        let provider =
-            CryptoProvider { cipher_suites: self.cipher_suites.clone(), ..default_provider() };
         let mut versions = rustls::DEFAULT_VERSIONS.to_vec();
         versions
             .retain(|version| self.cipher_suites.iter().any(|suite| suite.version() == *version));
-        let mut config = ServerConfig::builder_with_provider(provider.into())
-            .with_protocol_versions(&versions)
-            .map(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)))
-            .and_then(|builder| builder.with_single_cert(chain, key))
-            .map_err(|error| self.certificate.unusable(&format!("with {:?}: {error}", self.key)))?;
-        config.alpn_protocols.clone_from(&self.alpn_protocols);
+        let config_with = |kx_groups| -> Result<Arc<ServerConfig>, rustls::Error> {
+            let cipher_suites = self.cipher_suites.clone();
+            let provider = CryptoProvider { cipher_suites, kx_groups, ..default_provider() };
+            let mut config = ServerConfig::builder_with_provider(provider.into())
+                .with_protocol_versions(&versions)?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), key.clone_key())?;
+            config.alpn_protocols.clone_from(&self.alpn_protocols);
+            Ok(Arc::new(config))
+        };
+        let unusable = |error: rustls::Error| {
+            self.certificate.unusable(&format!("with {:?}: {error}", self.key))
+        };
+        let fast = config_with(FAST_GROUPS.to_vec()).map_err(unusable)?;
+        let p384 = config_with(vec![SECP384R1]).map_err(unusable)?;
 
         let pem = [&contents.key[..], b"\n", &contents.certificate].concat();
         let identity = Identity::from_pem(&String::from_utf8_lossy(&pem)).ok();
-        Ok(Loaded { contents, config: Arc::new(config), verifier, identity })
+        Ok(Loaded { contents, configs: Configs { fast, p384 }, verifier, identity })
     }
 
     fn verifier(&self, contents: &Contents) -> Result<Arc<dyn ClientCertVerifier>, ProcessError> {

@@ -1,10 +1,13 @@
-//! Turns for handshakes.
+//! Turns for handshakes, and their algorithms.
 #![allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use futures::future::join_all;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio_rustls::TlsConnector;
 
 use super::*;
 
@@ -67,5 +70,36 @@ async fn clients_that_fall_silent_hold_no_turn() {
         biased;
         _ = join_all(silent.into_iter().map(|far| tls.accept(far, None))) => unreachable!(),
         is_answered = is_answered(&tls, near, far) => assert!(is_answered),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_client_without_a_faster_group_gets_p384() {
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let key = Pem::Text(made.signing_key.serialize_pem());
+    let tls = Tls::load(TlsOptions::new(Pem::Text(made.cert.pem()), key)).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(made.cert.der().clone()).unwrap();
+
+    let offers = [vec![X25519, SECP256R1, SECP384R1], vec![SECP256R1, SECP384R1], vec![SECP384R1]];
+    for kx_groups in offers {
+        for version in [&TLS12, &TLS13] {
+            let mut provider = rustls::crypto::ring::default_provider();
+            provider.kx_groups.clone_from(&kx_groups);
+            let config = ClientConfig::builder_with_provider(provider.into())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_no_client_auth();
+            let connector = TlsConnector::from(Arc::new(config));
+            let (near, far) = duplex(BUFFER_BYTES);
+            let connecting = connector.connect("localhost".try_into().unwrap(), near);
+            let (client, _server) = tokio::try_join!(connecting, tls.accept(far, None)).unwrap();
+
+            let (_, session) = client.get_ref();
+            let group = session.negotiated_key_exchange_group().unwrap();
+            assert_eq!(group.name(), kx_groups[0].name());
+            assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
+        }
     }
 }

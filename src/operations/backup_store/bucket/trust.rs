@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::ring::kx_group;
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -59,9 +60,7 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
 
-        let chosen = CryptoProvider::get_default().cloned();
-        #[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
-        let provider = chosen.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
+        let provider = CryptoProvider::get_default().cloned().unwrap_or_else(own_provider);
         Self { certificates, roots, provider }
     }
 
@@ -73,6 +72,13 @@ impl Trust {
             .with_custom_certificate_verifier(Arc::new(self))
             .with_no_client_auth())
     }
+}
+
+/// rustls would put P-384 first, which is far slower in ring. It stays for servers that need it.
+#[allow(deprecated, reason = "rustls 0.23.48 deprecates ring (docs/security.md)")]
+fn own_provider() -> Arc<CryptoProvider> {
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..crypto::ring::default_provider() })
 }
 
 fn read_pem(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
@@ -152,6 +158,12 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
     use super::*;
+
+    #[test]
+    fn first_key_share_is_x25519() {
+        let config = Trust::nobody().into_config().unwrap();
+        assert_eq!(config.crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the test acts as the program")]

@@ -67,7 +67,9 @@ fn auto_tls_needs_no_files_and_allowed_peer_names_reach_the_library() {
     let line = "--auto-tls --listen-client-urls=https://a:1 --peer-auto-tls --listen-peer-urls=https://a:2";
     let member = deployment(line).unwrap();
     assert!(member.has_https_peers() && member.warnings[0].contains("no authentication"));
-    assert!(matches!(member.tls.unwrap().key_pair, KeyPair::SelfSigned { .. }));
+    let KeyPair::SelfSigned { key, .. } = member.tls.unwrap().key_pair else { panic!("no key") };
+    let key = rcgen::KeyPair::from_pem(&key).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
 
     let member = deployment(&format!("{KUBEADM} --peer-cert-allowed-hostname=a,b")).unwrap();
     assert_eq!(member.settings.member_names, ["a", "b"]);

@@ -32,9 +32,13 @@ impl KeyPair {
         let hosts = urls.iter().filter_map(|url| url.address.rsplit_once(':'));
         let hosts: Vec<_> = hosts.map(|(host, _)| host.replace(['[', ']'], "")).collect();
 
-        let made = rcgen::generate_simple_self_signed(hosts)
-            .map_err(|error| format!("cannot make a certificate for --auto-tls: {error}"))?;
-        Ok(Self::SelfSigned { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() })
+        let failed =
+            |error: rcgen::Error| format!("cannot make a certificate for --auto-tls: {error}");
+        // rcgen's default is P-384, which makes every handshake far slower.
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let params = rcgen::CertificateParams::new(hosts).map_err(failed)?;
+        let certificate = params.self_signed(&key).map_err(failed)?;
+        Ok(Self::SelfSigned { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 

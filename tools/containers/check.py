@@ -22,7 +22,7 @@ SERVERS = {
     "topics": ["kcat"],
     "consistent-core": [],
 }
-RELEASE = "fa81cb45"
+RELEASE = "c619036c"
 
 
 def parse_options() -> argparse.Namespace:
@@ -63,7 +63,7 @@ def provide_image(tag: str, source: str | None, build_args: list[str], scratch: 
 
     image = f"localhost/paxos-check:{tag}"
     step(f"build {image}")
-    # The release has other packages, so it needs its own Dockerfile.
+    # The release may have other packages, so it needs its own Dockerfile.
     dockerfile = (ROOT if source else context) / "deploy/Dockerfile"
     command = ["docker", "build", f"--file={dockerfile}", f"--tag={image}"]
     result = subprocess.run([*command, *options, str(context)], check=False)

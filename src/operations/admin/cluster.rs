@@ -95,7 +95,8 @@ pub struct SurveyedMember {
     pub is_voting: bool,
     /// Whether it is the reporting node, or exchanges heartbeats with that.
     pub is_connected: bool,
-    /// Always false. The `paxosctl` of release 0.1.8 requires the field.
+    /// Always false. The `paxosctl` of release 0.1.9 requires the field.
+    #[serde(default)]
     pub is_earlier_release: bool,
     /// The reason why it did not answer.
     pub silence: Option<String>,

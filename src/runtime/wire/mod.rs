@@ -22,5 +22,5 @@ pub(crate) mod switch_frame;
 
 /// Why a peer is refused whose answer shows such a release. It follows the peer's name.
 pub(crate) const OUTDATED: &str = "runs a release before 0.1.8, which cannot work with this one";
-pub(crate) const UPGRADE_STEPS: &str = "upgrade its cluster to 0.1.8 first, one node at a time, or \
-    stop the whole cluster and start it on this release";
+pub(crate) const UPGRADE_STEPS: &str = "upgrade its cluster to 0.1.8 and then to 0.1.9 first, one \
+    node at a time, or stop the whole cluster and start it on this release";

@@ -127,6 +127,9 @@ pub(crate) struct Profile {
     /// send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) paths: Option<Box<[String]>>,
+    /// The version of its library. Releases before 0.1.10 send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) release: Option<Box<str>>,
     /// That of its replicas, once they run. Releases before 0.1.7 send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) incarnation: Option<u64>,

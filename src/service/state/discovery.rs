@@ -119,6 +119,7 @@ impl Discovery {
             connected,
             transports: Some(Box::new(self.transports.clone())),
             paths: Some(self.paths.clone().into()),
+            release: Some(env!("CARGO_PKG_VERSION").into()),
             incarnation: None,
             stopped_idle: None,
         }

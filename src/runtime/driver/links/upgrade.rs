@@ -23,8 +23,11 @@ use crate::runtime::wire::switch_frame::{LINKS, MULTI_GROUP, STRETCHES};
 
 /// Release 0.1.8 was the first to set this bit.
 const SINCE_0_1_8: u64 = 1 << 21;
-/// The bits that every node sets. Release 0.1.8 tests each of them: see docs/formats/host.md.
-const FEATURES: u64 = 0b1111 | 1 << 13 | 1 << 20 | SINCE_0_1_8 | 1 << 23 | 1 << 30 | 1 << 31;
+/// Releases 0.1.8 and 0.1.9 can announce the same bits. This one tells later releases from both.
+const SINCE_0_1_10: u64 = 1 << 22;
+/// The bits that every node sets. Earlier releases test them: see docs/formats/host.md.
+const FEATURES: u64 =
+    0b1111 | 1 << 13 | 1 << 20 | SINCE_0_1_8 | SINCE_0_1_10 | 1 << 23 | 1 << 30 | 1 << 31;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
@@ -254,6 +257,12 @@ mod tests {
         releases.on_connected(PEER, retry());
         assert!(!releases.knows(PEER, AUDITS), "the peer may have changed release");
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
+    }
+
+    #[test]
+    fn features_add_one_bit_to_those_of_release_0_1_9() {
+        const RELEASED: u64 = 0xc0b0_200f;
+        assert_eq!(FEATURES ^ RELEASED, SINCE_0_1_10);
     }
 
     #[test]

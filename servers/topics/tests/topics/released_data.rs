@@ -20,6 +20,8 @@ use crate::batch::{Batch, values};
 use crate::cluster::{Cluster, metadata_request};
 
 const ARCHIVE: &str = "../../tests/compat/fixtures/fd3efc71/topics.tar.gz";
+/// The backup of `ARCHIVE`, after release 0.1.9 has restored and started it.
+const RESTORED: &str = "../../tests/compat/fixtures/c619036c/topics.tar.gz";
 const TOPIC: &str = "events";
 /// Each round of writes adds this many records to each partition.
 const ROUND_RECORDS: i64 = 50;
@@ -133,4 +135,10 @@ async fn released_backup_restores_its_records_producers_offsets_and_topics() {
     restore_stored(&backup, &cluster.brokers.dir(0), &address, &Progress::default()).await.unwrap();
 
     start_and_check(cluster, 1, true).await;
+}
+
+#[tokio::test]
+async fn released_gap_of_a_restore_is_kept() {
+    let fixture = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(RESTORED));
+    start_and_check(Cluster::stopped(fixture, 1, &FLAGS).await, 1, true).await;
 }

@@ -2,6 +2,8 @@
 //!
 //! The members come back on other ports, because those of the fixtures may be in use.
 
+mod machines;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command as Process;
@@ -99,7 +101,7 @@ async fn write_hosts_fixture() {
 
 fn unpack(archive: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/3a366149");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures");
     let mut tar = Process::new("tar");
     tar.args(["--no-same-owner", "-xzmf"]).arg(fixtures.join(archive)).arg("-C").arg(dir.path());
     assert!(tar.status().unwrap().success(), "{tar:?}");
@@ -108,7 +110,7 @@ fn unpack(archive: &str) -> TempDir {
 
 #[tokio::test]
 async fn an_app_keeps_its_state_session_level_and_membership() {
-    let dir = unpack("app.tar.gz");
+    let dir = unpack("3a366149/app.tar.gz");
     let app = Site::new(&dir.path().join("app"), 1).nodes().await.remove(0);
 
     deposit_once(app.node().unwrap()).await;
@@ -123,7 +125,7 @@ async fn an_app_keeps_its_state_session_level_and_membership() {
 
 #[tokio::test]
 async fn hosts_keep_their_moved_and_retired_groups() {
-    let dir = unpack("hosts.tar.gz");
+    let dir = unpack("3a366149/hosts.tar.gz");
     let hosts = Site::new(&dir.path().join("hosts"), 3).hosts().await;
 
     let voters = [2, 3].map(ReplicaId::new);

@@ -32,10 +32,14 @@ impl Cluster {
     }
 
     pub fn start(&self, index: usize, dir: &Path) -> Node {
+        self.start_as(self.program(), index, dir)
+    }
+
+    /// Starts a node from a [`Cluster::program`] with other settings.
+    pub fn start_as(&self, mut command: Command, index: usize, dir: &Path) -> Node {
         let clients = self.servers.client_address(index);
         let status = self.servers.status_address(index);
 
-        let mut command = self.program();
         command.args(["serve", &clients.to_string()]);
         command.env("PAXOS_DIR", dir).env("PAXOS_LISTEN", &self.peers[index]);
         command.env("PAXOS_STATUS", status.to_string()).env("PAXOS_ADMIN", "off");
@@ -67,6 +71,12 @@ impl Node {
         let stream = TcpStream::connect(self.clients).unwrap();
         stream.set_read_timeout(Some(2 * PATIENCE)).unwrap();
         Connection(BufReader::new(stream))
+    }
+
+    /// Waits until the node has refused to start with this text.
+    pub fn expect_refusal(mut self, text: &str) {
+        self.process.wait_for_output(text);
+        assert_ne!(self.process.wait(), 0);
     }
 
     pub fn stop(mut self) {

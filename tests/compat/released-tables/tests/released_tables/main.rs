@@ -6,3 +6,4 @@ mod lagging;
 mod long_key;
 mod nodes;
 mod released_data;
+mod restored;

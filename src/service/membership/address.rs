@@ -137,14 +137,12 @@ async fn attempt(
         Location::Recorded(address) => return Ok(Some(address)),
         Location::New(address) => address,
         // Behind NAT, only others may be able to reach this node.
-        Location::Unknown => {
-            return match ask_members(members, &view, recorded).await {
-                Ok(()) => Ok(Some(recorded.clone())),
-                Err(error) => {
-                    Err(format!("the cluster knows this node as {recorded}, but {error}"))
-                }
-            };
-        }
+        Location::Unknown => match ask_members(members, &view, recorded).await {
+            Ok(()) => return Ok(Some(recorded.clone())),
+            Err(error) => earlier_address(state, &view)
+                .await
+                .ok_or_else(|| format!("the cluster knows this node as {recorded}, but {error}"))?,
+        },
     };
 
     move_to(members, node, &view, own, &address)
@@ -205,6 +203,20 @@ async fn locate(state: &State, settings: &Settings, own: &Member) -> Location {
 pub(super) async fn is_own_address(state: &State, address: &str) -> bool {
     let probe = exchange::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| node.process == state.process)
+}
+
+/// Returns this node's previous or first address, if that still leads here and no member has it.
+///
+/// An alias in `peers` looks like a host's new name, until it is moved to another host or deleted.
+pub(super) async fn earlier_address(state: &State, view: &View) -> Option<String> {
+    let former = state.discovery.known().former_address.clone();
+    let created = state.format.get()?.membership.members().find(|own| own.id == view.replica);
+    for address in former.iter().chain(created.and_then(|own| own.addresses.first())) {
+        if !view.has_address(address) && is_own_address(state, address).await {
+            return Some(address.clone());
+        }
+    }
+    None
 }
 
 /// Returns the listed peer that is this node, if there is exactly one and it is no load balancer.

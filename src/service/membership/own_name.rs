@@ -1,10 +1,10 @@
 //! Keeps the address of a node without `advertise` in line with `peers` (rule J13): after the hosts
-//! were renamed, or if it took its name from an outdated DNS record.
+//! were renamed or an alias was moved, or if it took its name from an outdated DNS record.
 //!
 //! # Invariants
 //!
-//! - An address is replaced only by the one listed peer that leads to this node, and only after a
-//!   member has reached this node there.
+//! - An address is replaced only by an earlier one or by the one listed peer that leads to this node,
+//!   and only after a member has reached this node there.
 //! - A listed name is replaced only after the members have failed to reach this node under it.
 
 use core::future::pending;
@@ -14,7 +14,9 @@ use std::net::SocketAddr;
 use tokio::time::{Instant, sleep};
 
 use super::Members;
-use super::address::{RETRY_PAUSE, ask_members, is_own_address, listed_address, move_to};
+use super::address::{
+    RETRY_PAUSE, ask_members, earlier_address, is_own_address, listed_address, move_to,
+};
 use crate::base::problem::Problem;
 use crate::service::control::peers;
 use crate::service::groups::any_replica::AnyReplica;
@@ -84,9 +86,7 @@ async fn new_name(state: &State, settings: &Settings) -> Option<String> {
 
 /// Runs until it is cancelled. It sends nothing while a confirmed name keeps its DNS records.
 pub(crate) async fn keep_correct(members: &Members, node: &AnyReplica, settings: &Settings) -> ! {
-    let is_name = |peer: &&String| peer.parse::<SocketAddr>().is_err();
-    let names: Vec<_> = settings.peers.iter().filter(is_name).collect();
-    if settings.advertise.is_some() || names.is_empty() {
+    if settings.advertise.is_some() {
         pending::<!>().await;
     }
 
@@ -97,9 +97,11 @@ pub(crate) async fn keep_correct(members: &Members, node: &AnyReplica, settings:
         sleep(CHECK_INTERVAL).await;
         let Some(view) = state.view() else { continue };
         let Some(own) = view.own() else { continue };
-        let Some(&name) = names.iter().find(|name| has_address(own, name)) else { continue };
+        let is_name = |address: &&String| address.parse::<SocketAddr>().is_err();
+        let Some(name) = own.addresses.iter().find(is_name) else { continue };
 
-        let current = Some((name, peers::records(&state.endpoint, name).await));
+        let name = &state.spell(name);
+        let current = Some((name.clone(), peers::records(&state.endpoint, name).await));
         if current == confirmed || is_own_address(state, name).await {
             confirmed = current;
             wrong_since = None;
@@ -114,7 +116,8 @@ pub(crate) async fn keep_correct(members: &Members, node: &AnyReplica, settings:
             continue;
         }
 
-        let Some(address) = listed_address(state).await else { continue };
+        let (earlier, listed) = tokio::join!(earlier_address(state, &view), listed_address(state));
+        let Some(address) = earlier.or(listed) else { continue };
         let wrong_for = wrong_since.get_or_insert_with(Instant::now).elapsed();
         if (!view.has_address(&address) || wrong_for >= DNS_DELAY)
             && let Err(error) = move_to(members, node, &view, own, &address).await

@@ -159,6 +159,42 @@ fn second_cluster_is_noticed_soon_after_a_listed_name_stops_leading_to_the_node_
     assert!(member.problem("other_cluster").is_some());
 }
 
+/// Restarts a member without `advertise`, and waits until it is ready.
+fn restart_listing(cluster: &mut Cluster, index: usize, peers: &[&str]) {
+    let machine = &cluster.machines[index];
+    let peers = peers.iter().map(|name| format!("{name}:7000")).collect();
+    let settings = Settings { peers, advertise: None, ..named_settings(machine) };
+
+    cluster.members[index].process.kill();
+    let member = cluster.run(Member::start(machine, settings));
+    cluster.run(member.ready());
+    cluster.members[index] = member;
+}
+
+#[test]
+fn node_that_took_an_alias_returns_to_its_name_when_that_is_moved_or_deleted() {
+    for (restarts, next_host) in [(true, Some(2)), (true, None), (false, Some(2))] {
+        let mut cluster = found(Lookups::default());
+        let address = |cluster: &Cluster| {
+            let Member { process, node } = &cluster.members[0];
+            let membership = process.enter(|| node.membership()).unwrap();
+            let own = membership.members().find(|member| Some(member.id) == node.id());
+            own.unwrap().addresses.join(",")
+        };
+        cluster.world.set_name("seed", &[cluster.machines[0].address()]);
+        restart_listing(&mut cluster, 0, &["seed", "b"]);
+        assert_eq!(address(&cluster), "seed:7000");
+
+        let next = next_host.map(|index: usize| cluster.machines[index].address());
+        cluster.world.set_name("seed", next.as_slice());
+        if restarts {
+            restart_listing(&mut cluster, 0, &["seed", "b"]);
+        }
+        cluster.world.run_for(15 * SECOND).unwrap();
+        assert_eq!(address(&cluster), "a:7000", "{restarts} {next_host:?}");
+    }
+}
+
 /// Returns a cluster whose first member is down, together with the name servers of its name.
 fn found_and_silence_one() -> Cluster {
     let cluster = found(Lookups::default());

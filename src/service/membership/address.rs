@@ -207,7 +207,7 @@ pub(super) async fn is_own_address(state: &State, address: &str) -> bool {
 
 /// Returns this node's previous or first address, if that still leads here and no member has it.
 ///
-/// An alias in `peers` looks like a host's new name, until it is moved to another host or deleted.
+/// An alias in `peers` looks like a host's new name, until it is moved to another host.
 pub(super) async fn earlier_address(state: &State, view: &View) -> Option<String> {
     let former = state.discovery.known().former_address.clone();
     let created = state.format.get()?.membership.members().find(|own| own.id == view.replica);

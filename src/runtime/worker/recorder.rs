@@ -38,7 +38,7 @@ pub(super) const CPU_SHARE: u32 = 200;
 /// The pause after a state could not be serialized.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// The largest record that is written to a disk that is low on space.
-pub(super) const LOW_DISK_BYTES_MAX: usize = 1 << 20;
+const LOW_DISK_BYTES_MAX: usize = 1 << 20;
 /// Limits the threads and the memory that the stopping groups of a process use.
 static FINISHING: Semaphore = Semaphore::const_new(16);
 

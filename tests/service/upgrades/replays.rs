@@ -7,6 +7,7 @@ use paxos::sim::simulate;
 use paxos::types::cluster::Slot;
 use paxos::types::machine::{Batch, SnapshotError, SnapshotStream, StateDigest};
 use paxos::{Opener, StateMachine, TestCluster, async_trait};
+use paxos_env::fs;
 
 /// Keeps `CHARGE` of each deposit, and writes its balance with `WIDTH` digits. Without a width, it
 /// has a digest.
@@ -65,21 +66,36 @@ async fn run<const CHARGE: u64, const WIDTH: usize>(
 }
 
 /// **H27** A state machine that is not audited stops if its replay under another executable does not
-/// reproduce its record. Until then it gives no answer and makes no snapshot.
+/// reproduce its recorded digest. Until then it gives no answer and makes no snapshot.
 #[test]
-fn h27_changed_apply_stops_the_node_and_a_new_format_does_not() {
+fn h27_replay_that_changes_the_digest_stops_the_node() {
     simulate(async {
         let mut cluster = TestCluster::new(1).unwrap();
-        assert_eq!(run::<0, 4>(&cluster, 100).await, Ok(100));
-        assert_eq!(run::<0, 8>(&cluster, 100).await, Ok(200));
-
-        let refusal = run::<1, 4>(&cluster, 100).await.unwrap_err();
-        assert!(refusal.contains("replaying the log changed the state"), "{refusal}");
-        assert_eq!(run::<0, 0>(&cluster, 100).await, Ok(300));
+        assert_eq!(run::<0, 0>(&cluster, 100).await, Ok(100));
         let refusal = run::<1, 0>(&cluster, 100).await.unwrap_err();
         assert!(refusal.contains("replaying the log changed the state"), "{refusal}");
+        assert_eq!(run::<0, 0>(&cluster, 100).await, Ok(200));
 
         cluster.settings_mut().accept_changed_replay = true;
-        assert_eq!(run::<1, 0>(&cluster, 100).await, Ok(396));
+        assert_eq!(run::<1, 0>(&cluster, 100).await, Ok(297));
+    });
+}
+
+#[test]
+fn machine_without_a_digest_keeps_no_copy_of_its_state() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        let dir = cluster.dir(0).join("audit/0");
+        let files = ["machine", "machine.tmp"].map(|name| dir.join(name));
+        assert_eq!(run::<0, 4>(&cluster, 100).await, Ok(100));
+        assert!(!files.iter().any(fs::is_present));
+
+        // As release 0.1.9 leaves them.
+        fs::create_dir_all(&dir).unwrap();
+        for file in &files {
+            fs::write(file, [1; 4096]).unwrap();
+        }
+        assert_eq!(run::<0, 8>(&cluster, 100).await, Ok(200));
+        assert!(!files.iter().any(fs::is_present));
     });
 }

@@ -33,7 +33,7 @@ impl Untyped {
                 Rare::FailedReplay(reason) => self.replace_failed_replay(reason).await?,
                 Rare::CatchUp => self.catch_up().await?,
                 Rare::CheckReplay if self.auditee.is_some() => self.check_replay().await,
-                Rare::CheckReplay => self.check_machine_replay().await?,
+                Rare::CheckReplay => self.check_machine_replay()?,
                 Rare::Markers(batch) => {
                     // A confirmation counts as an agreement, so it needs durable tables too.
                     self.send_opinions().await?;

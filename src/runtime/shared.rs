@@ -715,6 +715,10 @@ impl Shared {
         self.published(|published| published.membership.clone())
     }
 
+    pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
+        self.published(|published| published.membership.voter_index(id).is_some())
+    }
+
     /// Returns the host of a member, or `replica` itself if it is none.
     #[cfg(feature = "service")]
     pub(crate) fn host_of(&self, replica: ReplicaId) -> ReplicaId {

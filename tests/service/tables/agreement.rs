@@ -5,11 +5,14 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use paxos::sim::simulate;
 use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction};
-use paxos::{Context, ServiceError, TestCluster};
+use paxos::{Context, ServiceError, TestCluster, open_tables};
 use paxos_env::fs;
+use scratch_space::Scratch;
 use testkit::eventually;
 use tokio::time::{Instant, sleep};
 
+use super::cluster::state_dir;
+use super::map::FILE;
 use super::replays::kill;
 
 const NAMES: Table<u64, String> = Table::new("names");
@@ -131,6 +134,36 @@ fn builds_that_agree_do_not_wait_for_an_audit_or_a_stopped_member() {
             assert_eq!(other.execute(number.to_string()).await, Ok(Ok(true)));
             assert_eq!(other.read(|view| view.len(NAMES)).await, Ok(number));
         }
+        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    });
+}
+
+/// Under H28 the rows would be in the voters' files before the reply.
+#[test]
+fn observer_of_another_build_costs_no_sync_and_gets_its_answers() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start_tables::<Register<0>>().await.unwrap();
+        let scratch = Scratch::new();
+        let mut settings = cluster.settings(0).listen("127.0.0.1:9000");
+        settings.dir = Some(scratch.path().join("observer"));
+        settings.observer = true;
+        let observer = open_tables::<Register<1>>(settings).await.unwrap();
+        observer.ready().await.unwrap();
+        assert_eq!(observer.execute("ada".to_owned()).await, Ok(Ok(true)));
+        cluster.stop(2).await;
+        sleep(Duration::from_secs(10)).await;
+
+        let began = Instant::now();
+        let file = state_dir(&cluster, 0).join(FILE);
+        let mut syncs = 0;
+        for number in 2..22 {
+            let before = fs::read(&file).unwrap();
+            assert_eq!(nodes[0].execute(number.to_string()).await, Ok(Ok(true)));
+            assert_eq!(observer.read(|view| view.len(NAMES)).await, Ok(number));
+            syncs += u32::from(fs::read(&file).unwrap() != before);
+        }
+        assert!(syncs < 5, "{syncs}");
         assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     });
 }

@@ -198,10 +198,20 @@ impl Skips {
         self.log.list_before(slot).is_some()
     }
 
-    /// Returns whether that list has another build than this replica's, which it may omit.
-    pub(crate) fn builds_differ_at(&self, slot: Slot) -> Option<bool> {
+    /// Returns whether the members that count have more than one build in that list. This replica
+    /// counts with its own build, even if the list omits it.
+    pub(crate) fn builds_differ_at(
+        &self,
+        slot: Slot,
+        is_counted: impl Fn(ReplicaId) -> bool,
+    ) -> Option<bool> {
         let listed = self.log.list_before(slot)?;
-        Some(listed.iter().any(|one| one.build != self.own.build))
+        if listed.iter().all(|one| one.build == self.own.build) {
+            return Some(false);
+        }
+
+        let mut counted = listed.iter().chain([&self.own]).filter(|one| is_counted(one.member()));
+        Some(counted.next().is_some_and(|first| counted.any(|one| one.build != first.build)))
     }
 
     /// Returns whether that list names a member.

@@ -1,4 +1,4 @@
-//! Exchanges the digests of tables after each slot, while the members' builds differ. Rule H28.
+//! Exchanges the digests of tables after each slot, while the voters' builds differ. Rule H28.
 //!
 //! A lost digest delays an answer until the next slot, or the next audit.
 
@@ -17,6 +17,11 @@ fn send_opinion(deps: &mut Deps<'_>, slot: Slot, opinion: Opinion) {
             deps.links.send_audit_frame(deps.env, peer, slot, AuditFrame::Opinion(opinion));
         }
     }
+}
+
+fn have_voters_one_build(env: &Env, slot: Slot) -> bool {
+    let Some(skips) = env.shared.skips.get() else { return false };
+    skips.rules().builds_differ_at(slot, |id| env.shared.is_voter(id)) == Some(false)
 }
 
 /// Lets the replies and reads up to this slot go.
@@ -45,12 +50,20 @@ impl Comparisons {
         slot: Slot,
         opinion: Opinion,
     ) {
-        if deps.replica.peers().contains(&from) {
-            // That peer waits for this replica's digests.
-            deps.env.shared.agreed.hint();
-            self.agreement.on_peer(from, slot, opinion);
-            self.judge_agreement(deps, slot);
+        if !deps.replica.peers().contains(&from) {
+            return;
         }
+
+        let shared = &deps.env.shared;
+        if shared.is_voter(from) {
+            // That peer waits for this replica's digests.
+            shared.agreed.hint();
+        } else if opinion.is_some() && have_voters_one_build(deps.env, slot) {
+            // Digests would cost the voters a sync for each batch, and make them wait for each other.
+            deps.links.send_audit_frame(deps.env, from, slot, AuditFrame::Opinion(None));
+        }
+        self.agreement.on_peer(from, slot, opinion);
+        self.judge_agreement(deps, slot);
     }
 
     /// Tells the peers not to wait for tables that cannot apply the log.

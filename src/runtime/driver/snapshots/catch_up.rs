@@ -108,7 +108,9 @@ impl Snapshots {
             Some(Subject::App) => true,
             Some(Subject::Tables) => {
                 let next = deps.replica.committed().next();
-                let differ = shared.skips.get().and_then(|own| own.rules().builds_differ_at(next));
+                let is_counted = |id| id == deps.env.id || id == peer || shared.is_voter(id);
+                let skips = shared.skips.get();
+                let differ = skips.and_then(|own| own.rules().builds_differ_at(next, is_counted));
                 differ == Some(false) && releases.levels(&[peer]) == [(peer, Some(shared.known))]
             }
             None => shared.build.get().is_some_and(|own| releases.build(peer) == Some(*own)),

@@ -14,8 +14,8 @@ use crate::types::error::StopReason;
 /// In a backlog, so many slots share one sync.
 const UNSENT_MAX: usize = 64;
 
-/// Present from a build list with another build than this replica's, until one has all voters and
-/// only this build.
+/// Present from a build list whose voters have several builds, until one has all voters with one
+/// build. An observer may run a program of its own for ever, so its build does not count.
 #[derive(Default)]
 pub(super) struct MixedBuilds {
     /// The last slot that has changed the tables since then.
@@ -29,7 +29,8 @@ impl Untyped {
     pub(super) fn note_builds(&mut self, slot: Slot) {
         let shared = &self.inbox.shared;
         let Some(skips) = shared.skips.get() else { return };
-        let Some(differ) = skips.rules().builds_differ_at(slot) else { return };
+        let differ = skips.rules().builds_differ_at(slot, |id| shared.is_voter(id));
+        let Some(differ) = differ else { return };
 
         // A list omits a voter that is down, and which may return with the other build.
         let were_mixed = shared.agreed.take_hint() || self.mixed.is_some();

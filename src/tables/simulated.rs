@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::app::{Context, due_clock};
 use crate::tables::TableApp;
+use crate::tables::api::order::list_sorted;
 use crate::tables::api::schema::Schema;
 use crate::tables::api::transaction::Transaction;
 use crate::tables::api::view::View;
@@ -12,7 +13,7 @@ use crate::tables::migrations::history::History;
 use crate::tables::replica::audit::Digests;
 use crate::tables::replica::checks::check_rows;
 use crate::tables::storage::database::End;
-use crate::tables::storage::rows::{Fingerprints, Layer, Summary, after};
+use crate::tables::storage::rows::{Fingerprints, Layer, SortedKeys, Summary, after};
 
 const STEP_ROWS: u16 = 2;
 
@@ -47,8 +48,10 @@ impl View {
 
         let state = &mut tx.view.state;
         let indexes = state.summary.indexes.clone();
-        state.summary = Arc::new(Summary { indexes, ..Summary::clone(&old.summary) });
+        let sorted = SortedKeys::new();
+        state.summary = Arc::new(Summary { indexes, sorted, ..Summary::clone(&old.summary) });
         state.layers.insert(0, rows.into());
+        list_sorted(&schema, state)?;
         Ok(tx)
     }
 }

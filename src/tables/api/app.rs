@@ -128,7 +128,7 @@ pub trait TableApp: 'static {
         Self::LEVEL
     }
 
-    /// Makes a range panic if its result differs from what `Ord` gives, for the simulators.
+    /// Makes a prefix panic if it misses an equal key, for the simulators.
     #[doc(hidden)]
     fn is_under_test() -> bool {
         false

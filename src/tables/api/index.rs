@@ -152,7 +152,7 @@ impl<I: Key, K: Key, V: Value> AnyIndex for Index<I, K, V> {
         let mut keys = Table::<I, ()>::new(self.name).declare(&[]);
         keys.prefix[0] = ENTRY;
         keys.types = TypeId::of::<Self>();
-        keys.order = KeyOrder::of_index::<I, K>();
+        keys.order = KeyOrder::of::<(I, K)>();
         (keys, &self.table)
     }
 
@@ -241,11 +241,8 @@ impl<'a, I: Key, K: Key, V: Value> IndexView<'a, I, K, V> {
     /// Returns the rows that have this key in the index.
     pub fn get(&self, key: &(impl AsKey<I> + ?Sized)) -> Rows<'a, K, V> {
         let start = self.view.encode_bound(self.keys, key);
-        let within = starting_with(start.clone());
-        self.view.check_order(self.keys, &within, self.table);
-
-        let rows = self.view.rows(self.keys, within);
-        rows.of_index(self.table, Some(start.into()))
+        let rows = self.view.rows(self.keys, starting_with(start.clone()));
+        rows.of_index(self.table).with_derived_key(self.table, start.into())
     }
 
     /// Returns the rows whose keys in the index are in `range`, each with that key and its own.
@@ -264,30 +261,34 @@ impl<'a, I: Key, K: Key, V: Value> IndexView<'a, I, K, V> {
         let mut runs = KeyRuns::new(&view.state, keys.bounds());
         let entries = core::iter::from_fn(move || view.or_unwind(runs.advance()));
         let seconds = entries.filter(|(_, count)| *count == 2);
-        seconds.map(move |(key, _)| view.or_fail(keys.decode_key(&key)))
+        let mut stored = seconds.map(move |(key, _)| view.or_fail(keys.decode_key::<I>(&key)));
+
+        let mut sorted = if view.is_sorted(keys) { Vec::new() } else { stored.by_ref().collect() };
+        sorted.sort_by(I::cmp);
+        sorted.into_iter().chain(stored)
     }
 
     fn rows_in(&self, range: Bounds) -> Rows<'a, (I, K), V> {
         // An entry continues with its row's key, so it sorts after the bound that it equals.
         let past = |key: Bytes| Bytes::from([&key[..], &[PAST]].concat());
-        let range = match range {
-            (Bound::Excluded(start), end) => (Bound::Included(past(start)), end),
-            range => range,
+        let start = match range.0.clone() {
+            Bound::Excluded(start) => Bound::Included(past(start)),
+            start @ (Bound::Included(_) | Bound::Unbounded) => start,
         };
-        let range = match range {
-            (start, Bound::Included(end)) => (start, Bound::Excluded(past(end))),
-            range => range,
+        let end = match range.1.clone() {
+            Bound::Included(end) => Bound::Excluded(past(end)),
+            end @ (Bound::Excluded(_) | Bound::Unbounded) => end,
         };
-        self.view.rows_in(self.keys, range).of_index(self.table, None)
+        self.view.rows_in(self.keys, (start, end), Some(range)).of_index(self.table)
     }
 
     /// Like [`View::prefix`], for the keys in the index.
     pub fn prefix(&self, prefix: &(impl Prefix<I> + ?Sized)) -> Rows<'a, (I, K), V> {
-        self.view.rows_with_prefix(self.keys, prefix).of_index(self.table, None)
+        self.view.rows_with_prefix(self.keys, prefix).of_index(self.table)
     }
 
     /// Like [`View::starting_with`], for the keys in the index.
     pub fn starting_with(&self, text: &(impl TextPrefix<I> + ?Sized)) -> Rows<'a, (I, K), V> {
-        self.view.rows_with_text(self.keys, text).of_index(self.table, None)
+        self.view.rows_with_text(self.keys, text).of_index(self.table)
     }
 }

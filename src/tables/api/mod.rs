@@ -12,6 +12,7 @@ pub(crate) mod panics;
 pub(crate) mod progress;
 pub(crate) mod ranges;
 pub(crate) mod schema;
+mod sorting;
 pub(crate) mod transaction;
 pub(crate) mod view;
 pub(crate) mod watchers;

@@ -1,35 +1,39 @@
-//! Refuses ranges whose result is not the one that the key's `Ord` gives.
+//! Knows which tables and indexes have their keys stored in the order of `Ord`.
 //!
-//! Rows are in the order of their keys' bytes, and must stay so, because replicas and releases have
-//! to agree on every range. Each bound is compared with its neighbours, and each returned key with
-//! the one before. That would miss a wrong first row, so more keys are read if made-up keys of the
-//! type do not all sort as their bytes do.
+//! Keys are stored in the order of their bytes, because redb compares without the user's types.
+//! Nothing about a type shows whether its `Ord` agrees, so each new key is compared with its two
+//! neighbours. A scan of any other table [sorts](super::sorting) what it reads.
 //!
 //! # Invariants
 //!
-//! - A refusal depends only on the build, the rows and the range. It can therefore count as a panic,
-//!   which the log skips only if no other build has answered the command. Rule H26.
+//! - A state lists a table as sorted only if no key is greater by `Ord` than the next stored one.
+//! - The list decides only how fast a scan is, so it may differ between replicas.
 
-use core::any::type_name;
+use core::any::{Any, type_name};
 use core::cmp::Ordering;
-use core::ops::{Bound, RangeBounds as _};
-use std::panic::catch_unwind;
+use core::ops::Bound;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::key::{self, Key};
-use super::schema::{Declared, starting_with, unsupported};
+use super::schema::{Declared, Schema, starting_with};
 use super::view::View;
+use crate::base::long_work::LongWork;
 use crate::tables::storage::database::End;
-use crate::tables::storage::rows::{Bounds, PREFIX_BYTES};
+use crate::tables::storage::rows::{Bounds, PREFIX_BYTES, SortedKeys};
+use crate::tables::storage::state::State;
 
-/// The most keys that one check reads from each end, outside tests.
-const CHECKED_KEYS_MAX: usize = 256;
-/// The longest start of a key that is compared with a prefix.
+/// The keys that a start compares if their types are unchanged. A fingerprint does not cover `Ord`,
+/// and reading all keys at each release would delay the start of a large table by minutes.
+const RECHECKED_KEYS: u64 = 1000;
+/// The longest start of a key that a test compares with a prefix.
 const CUT_BYTES_MAX: usize = 128;
 
 /// The types, apart from primitives, whose bytes are known to sort as they do.
-const SORTED_TYPES: [&str; 7] = [
+const SORTED_TYPES: [&str; 8] = [
     "alloc::string::String",
     "alloc::vec::Vec",
     "core::option::Option",
@@ -37,215 +41,243 @@ const SORTED_TYPES: [&str; 7] = [
     "std::time::SystemTime",
     "paxos::tables::api::key::amount::Amount",
     "paxos::tables::api::key::timestamp::Timestamp",
+    "uuid::Uuid",
 ];
 
-/// What is known about the order of one table's keys.
-#[derive(Debug)]
-pub(crate) struct KeyOrder {
-    compare: fn(&[u8], &[u8]) -> Option<Ordering>,
-    /// The number of keys from each end that are checked before a range is read.
-    checked_keys: usize,
+/// A key of any type, so that a user's crate does not compile the sorting for each.
+trait AnyKey: Any {
+    fn compare(&self, other: &dyn Any) -> Option<Ordering>;
 }
 
-/// Compares two keys by `Ord`, unless the type cannot read or compare them.
-fn compare<K: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
-    let decode = |bytes: &[u8]| key::decode::<K>(&bytes[PREFIX_BYTES..]).ok();
-    catch_unwind(|| Some(decode(a)?.cmp(&decode(b)?))).ok().flatten()
-}
-
-/// Compares the derived keys of two entries. Equal ones say nothing about the order.
-fn compare_entries<I: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
-    let decode = |bytes: &[u8]| key::decode_start::<I>(&bytes[PREFIX_BYTES..]).ok();
-    catch_unwind(|| Some(decode(a)?.cmp(&decode(b)?))).ok().flatten().filter(|order| order.is_ne())
-}
-
-/// Compares two entries by their derived keys, and then by those of their rows.
-fn compare_whole_entries<I: Key, K: Key>(a: &[u8], b: &[u8]) -> Option<Ordering> {
-    compare_entries::<I>(a, b).or_else(|| compare::<(I, K)>(a, b))
-}
-
-fn key_of(bound: &Bound<Bytes>) -> Option<&Bytes> {
-    match bound {
-        Bound::Included(key) | Bound::Excluded(key) => Some(key),
-        Bound::Unbounded => None,
+impl<K: Key> AnyKey for K {
+    fn compare(&self, other: &dyn Any) -> Option<Ordering> {
+        let other = other.downcast_ref::<K>()?;
+        catch_unwind(AssertUnwindSafe(|| self.cmp(other))).ok()
     }
 }
 
+/// Decodes keys whose `Ord` may differ from the order of their bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyOrder {
+    decode: fn(&[u8]) -> Option<Box<dyn AnyKey>>,
+    /// The number of bytes before each key.
+    start: usize,
+}
+
 impl KeyOrder {
-    /// Returns `None` for a type that needs no checks.
+    /// Returns `None` for a type that always sorts as its bytes do.
     pub(crate) fn of<K: Key>() -> Option<Self> {
         let mut names = type_name::<K>().split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         let is_sorted = names.all(|name| !name.contains("::") || SORTED_TYPES.contains(&name));
 
-        if is_sorted {
-            return None;
-        }
-
-        // The type's code may panic on a made-up key.
-        let is_safe = cfg!(panic = "unwind");
-        let mut samples = if is_safe { key::samples::<K>(&[0; PREFIX_BYTES]) } else { Vec::new() };
-        samples.sort_unstable();
-        samples.dedup();
-
-        let mut order = Self { compare: compare::<K>, checked_keys: 0 };
-        if samples.len() < 2 {
-            order.checked_keys = 2;
-        } else if !order.are_sorted(&samples) {
-            order.checked_keys = CHECKED_KEYS_MAX;
-        }
-        Some(order)
+        (!is_sorted).then_some(Self {
+            decode: |bytes| {
+                let key = catch_unwind(|| key::decode_start::<K>(bytes).ok()).ok()??;
+                Some(Box::new(key))
+            },
+            start: PREFIX_BYTES,
+        })
     }
 
-    pub(crate) fn of_index<I: Key, K: Key>() -> Option<Self> {
-        let own = Self::of::<I>().map(|order| order.checked_keys);
-        match Self::of::<K>().map_or(0, |order| order.checked_keys) {
-            0 => Some(Self { compare: compare_entries::<I>, checked_keys: own? }),
-            of_rows => Some(Self {
-                compare: compare_whole_entries::<I, K>,
-                checked_keys: of_rows.max(own.unwrap_or(0)),
-            }),
-        }
+    pub(super) fn starting_at(self, start: usize) -> Self {
+        Self { start, ..self }
     }
 
-    /// Returns whether two keys sort alike by their bytes and by `Ord`.
-    fn agrees(&self, a: &[u8], b: &[u8]) -> bool {
-        (self.compare)(a, b).is_none_or(|order| order == a.cmp(b))
-    }
-
-    fn are_sorted(&self, keys: &[impl AsRef<[u8]>]) -> bool {
-        keys.is_sorted_by(|a, b| self.agrees(a.as_ref(), b.as_ref()))
-    }
-
-    /// Returns whether `key` stays equal when `prefix` replaces its start, as 1.5 may replace 1.50.
-    fn starts_with_equal(&self, key: &[u8], prefix: &[u8]) -> bool {
-        let with_prefix = |cut: usize| [prefix, &key[cut..]].concat();
-        let mut cuts = PREFIX_BYTES..=key.len().min(CUT_BYTES_MAX);
-        cuts.any(|cut| (self.compare)(&with_prefix(cut), key) == Some(Ordering::Equal))
-    }
-
-    /// Returns whether `key` is within `range` by `Ord`, if that can be told.
-    fn is_within(&self, key: &[u8], range: &Bounds) -> Option<bool> {
-        let passes = |bound: &Bound<Bytes>, inward: Ordering| match bound {
-            Bound::Included(bound) => Some((self.compare)(key, bound)? != inward.reverse()),
-            Bound::Excluded(bound) => Some((self.compare)(key, bound)? == inward),
-            Bound::Unbounded => Some(true),
-        };
-        Some(passes(&range.0, Ordering::Greater)? && passes(&range.1, Ordering::Less)?)
+    pub(super) fn rank(self, bytes: Bytes) -> Ranked {
+        Ranked { key: bytes.get(self.start..).and_then(self.decode), bytes }
     }
 }
 
-impl View {
-    /// Checks a range of the keys `within`. Its own bounds are whole keys or open.
-    pub(crate) fn check_range(&self, table: &Declared, range: &Bounds, within: &Bounds) {
-        let Some(order) = &table.order else { return };
+/// A key that sorts by its `Ord`. The bytes decide where that finds a tie, or its code fails.
+pub(super) struct Ranked {
+    key: Option<Box<dyn AnyKey>>,
+    pub(super) bytes: Bytes,
+}
 
-        let (first, last) = table.bounds();
-        let bounds = || [&range.0, &range.1].into_iter().filter_map(key_of);
-        let mut keys = Vec::new();
-        for bound in bounds() {
-            keys.extend(self.next_key((first.clone(), Bound::Excluded(bound.clone())), End::Back));
-            keys.extend(self.next_key((Bound::Included(bound.clone()), last.clone()), End::Front));
-        }
-        let bounds_fit = keys.iter().all(|key| bounds().all(|bound| order.agrees(key, bound)));
-        let count = if bounds_fit { order.checked_keys } else { CHECKED_KEYS_MAX };
-
-        if count > 0 && bounds().next().is_some() {
-            keys.extend(self.ends(table.bounds(), count));
-            if keys.iter().any(|key| order.is_within(key, range) == Some(!range.contains(key))) {
-                self.refuse_order(table);
-            }
-        }
-        self.check_ends(table, within, count);
+impl Ranked {
+    fn compare(&self, other: &Self) -> Option<Ordering> {
+        let other: &dyn Any = other.key.as_deref()?;
+        self.key.as_deref()?.compare(other)
     }
 
-    /// Checks the order of the keys with a prefix, and that no key outside starts with an equal one.
-    pub(crate) fn check_prefix(&self, table: &Declared, prefix: &[u8]) {
-        let Some(order) = &table.order else { return };
-
-        let bounds = starting_with(prefix.to_vec());
-        if order.checked_keys == CHECKED_KEYS_MAX || self.schema.is_under_test {
-            let (first, last) = table.bounds();
-            let end = key_of(&bounds.1).map_or(last.clone(), |end| Bound::Included(end.clone()));
-            let below = self.next_key((first, Bound::Excluded(prefix.to_vec().into())), End::Back);
-            let above = self.next_key((end, last), End::Front);
-            if below.iter().chain(&above).any(|key| order.starts_with_equal(key, prefix)) {
-                self.refuse_order(table);
-            }
-        }
-        self.check_ends(table, &bounds, order.checked_keys);
-    }
-
-    /// Checks the order of some keys of a table or an index, which differ only in keys of `varying`.
-    pub(crate) fn check_order(&self, table: &Declared, within: &Bounds, varying: &Declared) {
-        if let Some(order) = &varying.order {
-            self.check_ends(table, within, order.checked_keys);
+    /// Returns whether a range with this bound at `end` has the key, or the entry that starts with it.
+    pub(super) fn is_within(&self, end: End, bound: &Bound<Self>) -> bool {
+        let (Bound::Included(limit) | Bound::Excluded(limit)) = bound else { return true };
+        let start = &self.bytes[..self.bytes.len().min(limit.bytes.len())];
+        match self.compare(limit).unwrap_or_else(|| start.cmp(&limit.bytes[..])) {
+            Ordering::Less => end == End::Back,
+            Ordering::Equal => matches!(bound, Bound::Included(_)),
+            Ordering::Greater => end == End::Front,
         }
     }
 
-    /// Checks two keys that a scan has returned one after the other.
-    pub(crate) fn check_successive(&self, table: &Declared, previous: &[u8], key: &[u8]) {
-        if table.order.as_ref().is_some_and(|order| !order.agrees(previous, key)) {
-            self.refuse_order(table);
-        }
+    /// Returns whether a scan from `end` meets this key after `other`.
+    pub(super) fn follows(&self, end: End, other: &Self) -> bool {
+        if end == End::Front { self > other } else { self < other }
     }
+}
 
-    fn check_ends(&self, table: &Declared, within: &Bounds, count: usize) {
-        if let Some(order) = table.order.as_ref().filter(|_| count > 0)
-            && !order.are_sorted(&self.ends(within.clone(), count))
+impl Ord for Ranked {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.compare(other).unwrap_or(Ordering::Equal).then_with(|| self.bytes.cmp(&other.bytes))
+    }
+}
+
+impl PartialOrd for Ranked {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Ranked {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for Ranked {}
+
+/// Lists the sorted tables and indexes of a state that this release has not written. Blocks on the disk.
+pub(crate) fn list_sorted(schema: &Schema, state: &mut State) -> io::Result<()> {
+    let tables = schema.tables.iter().map(|table| (table, table.fingerprint));
+    let indexes = schema.indexes.iter().map(|index| {
+        let both = index.keys.fingerprint.zip(schema.tables[index.table].fingerprint);
+        (&index.keys, both.map(|(own, of_rows)| own.wrapping_add(of_rows)))
+    });
+
+    let mut sorted = SortedKeys::new();
+    for (keys, types) in tables.chain(indexes) {
+        let is_known = types.is_some() && state.summary.sorted.get(&keys.prefix) == Some(&types);
+        if let Some(order) = keys.order
+            && are_sorted(keys, order, state, if is_known { RECHECKED_KEYS } else { u64::MAX })?
         {
-            self.refuse_order(table);
+            sorted.insert(keys.prefix, types);
+        }
+    }
+    Arc::make_mut(&mut state.summary).sorted = sorted;
+    Ok(())
+}
+
+fn are_sorted(keys: &Declared, order: KeyOrder, state: &State, count: u64) -> io::Result<bool> {
+    let mut scan = state.scan(keys.bounds());
+    let mut work = LongWork::begin();
+    let mut previous = None;
+    for done in 0..count {
+        if work.is_report_due() {
+            tracing::info!(table = keys.name, done, "checking the order of the keys");
+        }
+        let Some(key) = scan.next_key(End::Front)? else { break };
+        let key = Some(order.rank(key));
+        if key < previous {
+            warn_of_sorting(keys);
+            return Ok(false);
+        }
+        previous = key;
+    }
+    Ok(true)
+}
+
+fn warn_of_sorting(keys: &Declared) {
+    tracing::warn!(
+        "each scan of {:?} now reads and sorts keys, because they serialize in another order than \
+         their `Ord` gives; if that is too slow, change the key (docs/tables.md, \"Keys\")",
+        keys.name
+    );
+}
+
+impl View {
+    pub(super) fn is_sorted(&self, keys: &Declared) -> bool {
+        keys.order.is_none() || self.state.summary.sorted.contains_key(&keys.prefix)
+    }
+
+    /// Keeps the list true for a key that is about to be added. An undone key leaves its table unlisted.
+    pub(super) fn note_new_key(&mut self, key: &Bytes) {
+        if !self.state.summary.sorted.contains_key(&key[..PREFIX_BYTES]) {
+            return;
+        }
+
+        let has_key = |keys: &&Declared| key.starts_with(&keys.prefix);
+        // Entries with plain derived keys are sorted while their rows are.
+        let indexes = self.schema.indexes.iter().filter(|index| {
+            index.keys.bound_order.is_some() || !self.is_sorted(&self.schema.tables[index.table])
+        });
+        let mut checked = self.schema.tables.iter().chain(indexes.map(|index| &index.keys));
+        let Some(keys) = checked.find(has_key) else { return };
+        let Some(order) = keys.order else { return };
+
+        if !self.fits(order, keys.bounds(), key) {
+            warn_of_sorting(keys);
+            Arc::make_mut(&mut self.state.summary).sorted.remove(&keys.prefix);
         }
     }
 
-    fn next_key(&self, bounds: Bounds, end: End) -> Option<Bytes> {
+    /// Returns whether `Ord` puts `key` where its bytes do, among sorted keys.
+    pub(super) fn fits(&self, order: KeyOrder, among: Bounds, key: &Bytes) -> bool {
+        let cut = || Bound::Excluded(key.clone());
+        let below = self.outermost((among.0, cut()), End::Back);
+        let above = self.outermost((cut(), among.1), End::Front);
+
+        let own = order.rank(key.clone());
+        below.is_none_or(|below| order.rank(below) < own)
+            && above.is_none_or(|above| own < order.rank(above))
+    }
+
+    /// Returns whether the sorted keys within `stored` are those that `Ord` puts into `range`.
+    pub(super) fn selects_range(&self, keys: &Declared, stored: &Bounds, range: &Bounds) -> bool {
+        let Some(order) = keys.bound_order else { return true };
+        let (first, last) = keys.bounds();
+
+        let sides = [(End::Front, &range.0, &stored.0), (End::Back, &range.1, &stored.1)];
+        sides.into_iter().all(|(end, bound, cut)| {
+            let beyond = match cut.clone() {
+                Bound::Included(key) => Bound::Excluded(key),
+                Bound::Excluded(key) => Bound::Included(key),
+                Bound::Unbounded => return true,
+            };
+            let (upper, lower) =
+                if end == End::Front { (beyond, cut.clone()) } else { (cut.clone(), beyond) };
+            let below = self.outermost((first.clone(), upper), End::Back);
+            let above = self.outermost((lower, last.clone()), End::Front);
+
+            let bound = bound.clone().map(|key| order.rank(key));
+            let is_within = |key| order.rank(key).is_within(end, &bound);
+            below.is_none_or(|key| is_within(key) == (end == End::Back))
+                && above.is_none_or(|key| is_within(key) == (end == End::Front))
+        })
+    }
+
+    /// Fails a test whose prefix misses a key that starts with an equal one, as 1.5 misses 1.50.
+    pub(super) fn check_prefix(&self, keys: &Declared, prefix: &[u8]) {
+        let Some(order) = keys.order.filter(|_| self.schema.is_under_test) else { return };
+        let (first, last) = keys.bounds();
+        let (_, Bound::Excluded(end)) = starting_with(prefix.to_vec()) else { return };
+        let below = self.outermost((first, Bound::Excluded(prefix.to_vec().into())), End::Back);
+        let above = self.outermost((Bound::Included(end), last), End::Front);
+
+        for key in below.into_iter().chain(above).map(|key| order.rank(key)) {
+            let with_prefix = |cut: usize| order.rank([prefix, &key.bytes[cut..]].concat().into());
+            let mut cuts = PREFIX_BYTES..=key.bytes.len().min(CUT_BYTES_MAX);
+            assert!(
+                !cuts.any(|cut| with_prefix(cut).compare(&key) == Some(Ordering::Equal)),
+                "a prefix of {:?} can miss rows, because equal keys serialize differently; \
+                 normalize them, or use `Amount` for decimals (docs/tables.md, \"Keys\")",
+                keys.name
+            );
+        }
+    }
+
+    fn outermost(&self, bounds: Bounds, end: End) -> Option<Bytes> {
         self.or_unwind(self.state.scan(bounds).next_key(end))
-    }
-
-    /// Returns this many keys from each end, in order. A test gets all keys.
-    fn ends(&self, bounds: Bounds, count: usize) -> Vec<Bytes> {
-        let count = if self.schema.is_under_test { usize::MAX } else { count };
-        let mut scan = self.state.scan(bounds);
-        let [mut front, back] = [End::Front, End::Back].map(|end| {
-            let keys = core::iter::from_fn(|| self.or_unwind(scan.next_key(end)));
-            keys.take(count).collect::<Vec<_>>()
-        });
-        front.extend(back.into_iter().rev());
-        front
-    }
-
-    #[cold]
-    fn refuse_order(&self, table: &Declared) {
-        let cause = format!(
-            "ranges of {:?} can miss rows or return them out of order, because keys are stored as they \
-             serialize, and these do not sort as their `Ord` does; use `rev` for a descending order, \
-             `Timestamp` for times, `Amount` for decimals and `#[derive(Ord)]` for structs, and move \
-             stored rows to a new table (docs/tables.md, \"Keys\")",
-            table.name
-        );
-        assert!(!self.schema.is_under_test, "{cause}");
-        self.or_fail::<()>(Err(unsupported(cause)));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use core::cmp::Reverse;
-    use std::net::IpAddr;
-
-    use rust_decimal::Decimal;
-
-    use super::key::{Amount, Key, Timestamp};
-    use super::{CHECKED_KEYS_MAX, KeyOrder};
-
-    fn checked_keys<K: Key>() -> Option<usize> {
-        KeyOrder::of::<K>().map(|order| order.checked_keys)
-    }
+    use super::KeyOrder;
+    use super::key::{Amount, Timestamp};
 
     #[test]
-    fn only_types_that_sort_otherwise_pay_for_further_keys() {
-        assert_eq!(checked_keys::<(Amount, Timestamp)>(), None);
-        assert_eq!(checked_keys::<(IpAddr, Result<Vec<u8>, char>, Amount)>(), Some(0));
-        assert_eq!(checked_keys::<(Timestamp, Option<Reverse<u8>>)>(), Some(CHECKED_KEYS_MAX));
-        assert_eq!(checked_keys::<(Decimal, String)>(), Some(CHECKED_KEYS_MAX));
+    fn own_types_of_keys_need_no_checks() {
+        assert!(KeyOrder::of::<(Amount, Timestamp, Option<Vec<String>>)>().is_none());
     }
 }

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::key::{self, Borrows, Key, Prefix, TextPrefix};
+use super::order::KeyOrder;
 use super::schema::{Declared, Table, Value, starting_with};
+use super::sorting::Sorting;
 use super::view::View;
 use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{Bounds, PREFIX_BYTES};
@@ -20,16 +22,14 @@ impl View {
     /// Returns the rows with keys in `range`, in order. `..` gives all of them, and a range that
     /// ends before its start gives none.
     ///
-    /// # Panics
-    ///
-    /// Panics if `Ord` would give other rows or another order. See [`Key`].
+    /// It reads all keys of the table if they are not stored in the order of their `Ord`. See [`Key`].
     pub fn range<K: Key, V: Value>(
         &self,
         table: Table<K, V>,
         range: impl RangeBounds<K>,
     ) -> Rows<'_, K, V> {
         let table = self.declared(table);
-        self.rows_in(table, self.encode_range(table, &range))
+        self.rows_in(table, self.encode_range(table, &range), None)
     }
 
     /// Like [`View::range`], with [borrowed](Borrows) bounds: `"a".."n"` or `("ada", 1)..("ada", 9)`.
@@ -39,7 +39,7 @@ impl View {
         range: impl RangeBounds<Q>,
     ) -> Rows<'_, K, V> {
         let table = self.declared(table);
-        self.rows_in(table, self.encode_range(table, &range))
+        self.rows_in(table, self.encode_range(table, &range), None)
     }
 
     /// Returns the rows whose keys, which are tuples, start with the elements of `prefix`, in order.
@@ -74,15 +74,24 @@ impl View {
         (encode(range.start_bound()), encode(range.end_bound()))
     }
 
-    pub(crate) fn rows_in<'a, K, V>(&'a self, keys: &'a Declared, range: Bounds) -> Rows<'a, K, V> {
+    /// `stored` selects by bytes. An index also passes the `range` of derived keys that this stands for.
+    pub(crate) fn rows_in<'a, K, V>(
+        &'a self,
+        keys: &'a Declared,
+        stored: Bounds,
+        range: Option<Bounds>,
+    ) -> Rows<'a, K, V> {
+        if let Some((order, bound_order)) = keys.order.zip(keys.bound_order) {
+            let range = range.unwrap_or_else(|| stored.clone());
+            if !self.is_sorted(keys) || !self.selects_range(keys, &stored, &range) {
+                let sorting = Some(Sorting::new(order, Some((bound_order, range))));
+                return Rows { sorting, ..self.rows(keys, keys.bounds()) };
+            }
+        }
+
         let or = |bound, outermost| if bound == Bound::Unbounded { outermost } else { bound };
         let (first, last) = keys.bounds();
-        let own = keys.order.is_some().then(|| range.clone());
-        let within = (or(range.0, first), or(range.1, last));
-        if let Some(own) = own {
-            self.check_range(keys, &own, &within);
-        }
-        self.rows(keys, within)
+        self.rows(keys, (or(stored.0, first), or(stored.1, last)))
     }
 
     pub(crate) fn rows_with_prefix<'a, K, V>(
@@ -102,9 +111,12 @@ impl View {
     ) -> Rows<'a, K, V> {
         let mut start = self.encode_bound(keys, text);
         start.truncate((start.len() - key::TEXT_END_BYTES).max(PREFIX_BYTES));
-        let within = starting_with(start);
-        self.check_order(keys, &within, keys);
-        self.rows(keys, within)
+        self.rows(keys, starting_with(start))
+    }
+
+    /// Returns `None` if these keys, whose order this is, need no sorting.
+    fn sorting(&self, keys: &Declared, order: Option<KeyOrder>) -> Option<Box<Sorting>> {
+        order.filter(|_| !self.is_sorted(keys)).map(|order| Sorting::new(order, None))
     }
 
     pub(crate) fn rows<'a, K, V>(&'a self, keys: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
@@ -114,8 +126,8 @@ impl View {
             indexed: None,
             start: None,
             scan: self.state.scan(bounds),
-            is_checked: keys.order.is_some(),
-            passed: [None, None],
+            order: keys.order,
+            sorting: self.sorting(keys, keys.order),
             types: PhantomData,
         }
     }
@@ -132,10 +144,10 @@ pub struct Rows<'a, K, V> {
     /// What precedes each `K`, if that is more than the prefix of `keys`.
     start: Option<Bytes>,
     scan: Scan<'a>,
-    /// Whether the order of the keys is checked.
-    is_checked: bool,
-    /// The last key from each [`End`], for that check.
-    passed: [Option<Bytes>; 2],
+    /// The order of `K`, unless it is always that of its bytes.
+    order: Option<KeyOrder>,
+    /// Present if the stored order is of no use. The scan then stays where it is.
+    sorting: Option<Box<Sorting>>,
     types: PhantomData<fn() -> (K, V)>,
 }
 
@@ -158,61 +170,96 @@ impl<'a, K: Key, V: Value> Rows<'a, K, V> {
     }
 
     fn beyond(mut self, end: End, key: Option<&K>) -> Self {
-        if let Some(key) = key {
-            let encoded = self.view.encode_bound(self.keys, key);
-            self.scan.skip_through(end, &[self.start(), &encoded[PREFIX_BYTES..]].concat());
+        let Some(key) = key else { return self };
+        let encoded = self.view.encode_bound(self.keys, key);
+        let key = Bytes::from([self.start(), &encoded[PREFIX_BYTES..]].concat());
+
+        if let Some(order) = self.order
+            && self.sorting.is_none()
+            && !self.view.fits(order, starting_with(self.start().to_vec()), &key)
+        {
+            self.sorting = Some(Sorting::new(order, None));
+        }
+        match &mut self.sorting {
+            Some(sorting) => sorting.skip_through(end, key),
+            None => self.scan.skip_through(end, &key),
         }
         self
     }
 
     /// Reads the entries of an index as the rows of `table`.
-    pub(crate) fn of_index(self, table: &'a Declared, start: Option<Bytes>) -> Self {
-        Self { indexed: Some(table), start, ..self }
+    pub(crate) fn of_index(self, table: &'a Declared) -> Self {
+        Self { indexed: Some(table), ..self }
+    }
+
+    /// For entries that differ only in the keys of `table`, which follow `start`.
+    pub(crate) fn with_derived_key(self, table: &Declared, start: Bytes) -> Self {
+        let order = table.order.map(|order| order.starting_at(start.len()));
+        Self { start: Some(start), order, sorting: self.view.sorting(table, order), ..self }
     }
 
     /// For a caller that reads all rows in any order.
     pub(crate) fn unordered(self) -> Self {
-        Self { is_checked: false, ..self }
+        Self { sorting: None, ..self }
     }
 
-    pub(crate) fn next_encoded_key(&mut self) -> Option<Bytes> {
-        self.view.or_unwind(self.scan.next_key(End::Front))
+    pub(crate) fn next_encoded_key(&mut self, end: End) -> Option<Bytes> {
+        let view = self.view;
+        let start = self.start.as_deref();
+        let next =
+            |scan: &mut Scan<'a>, end| Some(next_match(view, scan, start, end)?.0.to_shared());
+        let Some(sorting) = &mut self.sorting else { return next(&mut self.scan, end) };
+
+        sorting.next(end, || {
+            let mut scan = self.scan.rest();
+            core::iter::from_fn(move || next(&mut scan, End::Front))
+        })
     }
 
     fn start(&self) -> &[u8] {
         self.start.as_deref().unwrap_or(&self.keys.prefix)
     }
 
-    /// The bytes of an untagged enum's variant can begin with those of another, so a lookup in an
-    /// index passes over the entries whose derived key has another length.
-    fn next_match(&mut self, end: End) -> Option<(FoundKey<'a>, Source<'a>)> {
-        loop {
-            let (key, source) = self.view.or_unwind(self.scan.advance(end))?;
-            if self.start.as_ref().is_none_or(|start| start.len() as u64 == source.head().hash) {
-                return Some((key, source));
-            }
-        }
-    }
-
     fn read(&mut self, end: End) -> Option<(K, V)> {
         let view = self.view;
-        let (found, source) = self.next_match(end)?;
-        let key = found.bytes();
-        if self.is_checked
-            && let Some(previous) = self.passed[end as usize].replace(found.to_shared())
-        {
-            view.check_successive(self.keys, &previous, key);
+        if self.sorting.is_none() {
+            let (key, source) = next_match(view, &mut self.scan, self.start.as_deref(), end)?;
+            return Some(self.decode(key.bytes(), &source));
         }
 
+        let key = self.next_encoded_key(end)?;
+        let source = view.or_unwind(view.state.find(&key)).expect("a view keeps its keys");
+        Some(self.decode(&key, &source))
+    }
+
+    fn decode(&self, key: &[u8], source: &Source<'_>) -> (K, V) {
+        let view = self.view;
         let decode_key = || self.keys.decode_key::<K>(&key[self.start().len() - PREFIX_BYTES..]);
         let Some(table) = self.indexed else {
-            return Some((view.or_unwind(decode_key()), view.decode(self.keys, key, &source)));
+            return (view.or_unwind(decode_key()), view.decode(self.keys, key, source));
         };
 
         let row_key = [&table.prefix[..], &key[source.head().hash as usize..]].concat();
         let row = view.or_fail(row_of_entry(view, self.keys, &row_key));
         // No check at the start covers the keys of an index.
-        Some((view.or_fail(decode_key()), view.decode(table, &row_key, &row)))
+        (view.or_fail(decode_key()), view.decode(table, &row_key, &row))
+    }
+}
+
+/// The bytes of an untagged enum's variant can begin with those of another, so a lookup in an index
+/// passes over the entries whose derived key has another length than `start`.
+#[inline]
+fn next_match<'a>(
+    view: &View,
+    scan: &mut Scan<'a>,
+    start: Option<&[u8]>,
+    end: End,
+) -> Option<(FoundKey<'a>, Source<'a>)> {
+    loop {
+        let (key, source) = view.or_unwind(scan.advance(end))?;
+        if start.is_none_or(|start| start.len() as u64 == source.head().hash) {
+            return Some((key, source));
+        }
     }
 }
 

@@ -92,6 +92,7 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
             encoder: Mutex::default(),
             fingerprint: fingerprint_of::<K, V>(droppable),
             order: KeyOrder::of::<K>(),
+            bound_order: KeyOrder::of::<K>(),
             verify_key: key::verify::<K>,
             decode_row: |table, key, row, is_for_command| {
                 Ok(Box::new((table.decode_key::<K>(key)?, table.decode::<V>(row, is_for_command)?)))
@@ -136,7 +137,9 @@ pub struct Declared {
     encoder: Mutex<Encoder>,
     /// `None` if a change of the types could go unnoticed.
     pub(crate) fingerprint: Option<u64>,
+    /// The order of its keys or entries, and that of a range's bounds. `None` is that of their bytes.
     pub(crate) order: Option<KeyOrder>,
+    pub(crate) bound_order: Option<KeyOrder>,
     verify_key: fn(&[u8], u32) -> Result<(), serde::de::value::Error>,
     decode_row: fn(&Self, &[u8], &Row, bool) -> io::Result<AnyRow>,
     name_key: fn(&Self, &[u8]) -> io::Result<Named>,
@@ -388,7 +391,7 @@ pub(crate) struct Schema {
     pub(crate) droppable: Vec<String>,
     /// Those of them that only the setting `drop_fields` names. Their data is deleted at once.
     pub(crate) given_up: Vec<String>,
-    /// Whether a range is checked against all rows, and fails the test if it differs from `Ord`.
+    /// Whether a prefix that misses an equal key fails the test.
     pub(crate) is_under_test: bool,
 }
 

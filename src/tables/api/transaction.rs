@@ -13,11 +13,13 @@ use super::collision::Collision;
 use super::duplicates::Duplicate;
 use super::duplicates::Duplicates;
 use super::key::{AsKey, Key};
+use super::order::list_sorted;
 use super::panics::Panics;
 use super::schema::{NewRow, Schema, Table, Value};
 use super::view::View;
 use super::watchers::{self, TableSet};
 use crate::equal_states::skips::Plan;
+use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{
     Change, Head, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals,
 };
@@ -86,7 +88,7 @@ impl Transaction {
     /// # Panics
     ///
     /// Panics if the tables, indexes and migrations do not fit together. The transaction's methods panic on a row that
-    /// cannot be read back, and on a range whose result differs from what `Ord` gives.
+    /// cannot be read back, and on a prefix that misses an equal key.
     pub fn new<A: TableApp>() -> Self {
         let schema = Schema::of::<A>(&[]).unwrap_or_else(|error| panic!("{error}"));
         let schema = Schema { is_under_test: true, ..schema };
@@ -98,6 +100,7 @@ impl Transaction {
         let names = schema.indexes.iter().map(|index| index.keys.name.to_owned());
         Arc::make_mut(&mut state.summary).indexes =
             names.map(|name| (name, IndexSummary::default())).collect();
+        list_sorted(&schema, &mut state).expect("a state in memory cannot fail");
         Self::on(View::new(state, schema, None))
     }
 
@@ -183,7 +186,7 @@ impl Transaction {
         range: impl RangeBounds<K>,
     ) -> u64 {
         let mut rows = self.range(table, range);
-        let keys = core::iter::from_fn(move || rows.next_encoded_key()).collect();
+        let keys = core::iter::from_fn(move || rows.next_encoded_key(End::Front)).collect();
         self.remove_all(self.declared(table).position, keys)
     }
 
@@ -331,6 +334,10 @@ impl Transaction {
         change: Change,
         sample: Option<u32>,
     ) {
+        if old.is_none() && change.is_some() {
+            self.view.note_new_key(&key);
+        }
+
         let [removed, added] = [old, change.as_ref().map(Row::head)]
             .map(|head| head.map_or_default(|head| Totals::of(&key, head)));
         let current = self.totals(table, &key);

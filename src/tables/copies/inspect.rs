@@ -12,6 +12,7 @@ use paxos_storage::inspect::Inspection;
 use crate::operations::backup::state_files::{OWNER, ROOT, TABLES};
 use crate::service::{LOG, REPLICA, not_found, open_log, slots_after};
 use crate::tables::api::app::TableApp;
+use crate::tables::api::order::list_sorted;
 use crate::tables::api::schema::Schema;
 use crate::tables::api::view::View;
 use crate::tables::indexes::build;
@@ -84,6 +85,7 @@ impl StoppedTables {
         History::check(&schema, &state)?;
         let indexes = build::verified(&schema, &state)?;
         Arc::make_mut(&mut state.summary).indexes = indexes;
+        list_sorted(&schema, &mut state)?;
 
         let slots_behind = slots_after(&mut log, state.slot).map_err(io::Error::other)?;
         if slots_behind > 0 {

@@ -53,7 +53,10 @@ pub(crate) fn update(
         return Ok(());
     }
 
-    let summary = Summary { indexes, ..Summary::clone(&state.summary) };
+    let mut summary = Summary { indexes, ..Summary::clone(&state.summary) };
+    for index in &missing {
+        summary.sorted.remove(&index.keys.prefix);
+    }
     let mut builder = Builder { database, slot: state.slot, summary, memory_bytes };
     drop(state);
     for prefix in unused {

@@ -27,7 +27,7 @@ use redb::{
 use super::file::{Backend, Caches, PAGE_BYTES, PageFile, damaged, read_header};
 use super::overlay::Overlay;
 use super::page_cache::Replacing;
-use super::rows::{Change, Fingerprints, Head, Indexes, ROW, Row, Summary, Totals};
+use super::rows::{Change, Fingerprints, Head, Indexes, ROW, Row, SortedKeys, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
 use crate::types::error::panic_message;
 
@@ -36,7 +36,7 @@ type Table<'a> = redb::Table<'a, Slice, Slice>;
 
 const ENTRIES: TableDefinition<Slice, Slice> = TableDefinition::new("entries");
 const UNFINISHED: &str = "tables.new";
-/// The key of the slot, the summary, the fingerprints and the list of indexes.
+/// The key of the slot, the summary, the fingerprints, and the lists of indexes and sorted keys.
 const PROGRESS: Slice = &[ROW - 1];
 /// The first byte of the keys of the parts of long values.
 const PART: u8 = ROW + 1;
@@ -309,9 +309,12 @@ impl Database {
     ) -> io::Result<()> {
         let progress = (slot.number(), summary, &self.fingerprints);
         let mut progress = postcard::to_vec(&progress).map_err(io::Error::other)?;
-        // A release without indexes leaves the list out, and thereby marks them as stale.
-        if !summary.indexes.is_empty() {
+        // A release that does not maintain a list leaves it out, and thereby marks it as stale.
+        if !summary.indexes.is_empty() || !summary.sorted.is_empty() {
             postcard::to_extend(&summary.indexes, &mut progress).map_err(io::Error::other)?;
+        }
+        if !summary.sorted.is_empty() {
+            postcard::to_extend(&summary.sorted, &mut progress).map_err(io::Error::other)?;
         }
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
@@ -566,8 +569,10 @@ impl Reader {
         let ((slot, summary), rest) =
             progress.ok_or_else(|| damaged("the tables have no summary"))?;
 
-        let (_, indexes): (Fingerprints, Indexes) = postcard::from_bytes(rest).unwrap_or_default();
-        Ok((Slot::new(slot), Summary { indexes, ..summary }))
+        let ((_, indexes), rest): ((Fingerprints, Indexes), _) =
+            postcard::take_from_bytes(rest).unwrap_or_default();
+        let sorted: SortedKeys = postcard::from_bytes(rest).unwrap_or_default();
+        Ok((Slot::new(slot), Summary { indexes, sorted, ..summary }))
     }
 
     fn fingerprints(&self) -> io::Result<Fingerprints> {

@@ -179,6 +179,10 @@ impl IndexSummary {
 /// The indexes that are complete, by name.
 pub(crate) type Indexes = BTreeMap<String, IndexSummary>;
 
+/// The tables and indexes whose keys are stored in the order of their `Ord`, by prefix, each with the
+/// fingerprint of the types that have compared them. It omits those whose types cannot sort otherwise.
+pub(crate) type SortedKeys = BTreeMap<[u8; PREFIX_BYTES], Option<u64>>;
+
 /// The part of the state that is not in rows.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Summary {
@@ -186,9 +190,11 @@ pub(crate) struct Summary {
     pub(crate) clock: u64,
     /// The tables that have rows.
     pub(crate) tables: BTreeMap<String, TableSummary>,
-    /// Local to a replica, so an image leaves them out.
+    /// Local to a replica, so an image leaves these two out.
     #[serde(skip)]
     pub(crate) indexes: Indexes,
+    #[serde(skip)]
+    pub(crate) sorted: SortedKeys,
 }
 
 impl Summary {

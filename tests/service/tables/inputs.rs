@@ -87,7 +87,7 @@ fn row_that_cannot_be_read_back_costs_only_its_command() {
 }
 
 #[test]
-fn range_whose_first_row_is_wrong_is_rejected_and_lookups_work() {
+fn range_finds_a_misplaced_key_also_after_a_restart() {
     simulate(async {
         let cluster = cluster();
         let nodes = cluster.start_tables::<Tally>().await.unwrap();
@@ -101,9 +101,10 @@ fn range_whose_first_row_is_wrong_is_rejected_and_lookups_work() {
 
         // As text, it sorts between 11 and 95.
         nodes[0].execute(Command::Price(9.into())).await.unwrap().unwrap();
+        assert_eq!(lowest(&nodes[0]).await, Ok(Some(9.into())));
         cluster.stop(0).await;
         let node = cluster.restart_tables::<Tally>(0).await.unwrap();
-        assert_mentions(&lowest(&node).await.unwrap_err(), "ranges of \"prices\" can miss rows");
+        assert_eq!(lowest(&node).await, Ok(Some(9.into())));
         assert_eq!(node.read(|view| view.contains(PRICES, &Decimal::TEN)).await, Ok(true));
         assert!(node.health().is_ready());
     });

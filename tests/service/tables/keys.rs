@@ -1,11 +1,9 @@
 //! The order of keys, and ranges of them.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::ops::{Bound, RangeBounds as _};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use paxos::tables::{Amount, Key, Table, Timestamp, Transaction};
@@ -97,7 +95,7 @@ fn tree(rng: &mut Rng, depth: u64) -> Tree {
     }
 }
 
-fn bound<K>(rng: &mut Rng, key: K) -> Bound<K> {
+pub(super) fn bound<K>(rng: &mut Rng, key: K) -> Bound<K> {
     match rng.below(5) {
         0 => Bound::Unbounded,
         1 | 2 => Bound::Included(key),
@@ -105,24 +103,20 @@ fn bound<K>(rng: &mut Rng, key: K) -> Bound<K> {
     }
 }
 
-/// Returns whether a random range of `count` random keys was refused. If not, it was right.
-fn is_range_refused<K: Key + Send + Clone + Debug>(
+fn assert_random_range<K: Key + Send + Clone + Debug>(
     rng: &mut Rng,
     count: u64,
     mut draw: impl FnMut(&mut Rng) -> K,
-) -> bool {
+) {
     let keys: BTreeSet<_> = (0..count).map(|_| draw(rng)).collect();
     let keys = Vec::from_iter(keys);
     let [start, end] = [draw(rng), draw(rng)].map(|key| bound(rng, key));
     let range = (start, end);
 
     let tx = holding(&keys);
-    let read = || tx.range(rows::<K, ()>(), range.clone()).map(|(key, ())| key).collect::<Vec<_>>();
-    let Ok(found) = catch_unwind(AssertUnwindSafe(read)) else { return true };
-
+    let found: Vec<_> = tx.range(rows::<K, ()>(), range.clone()).map(|(key, ())| key).collect();
     let expected: Vec<_> = keys.into_iter().filter(|key| range.contains(key)).collect();
     assert_eq!(found, expected, "{range:?}");
-    false
 }
 
 #[test]
@@ -130,33 +124,13 @@ fn random_keys_and_their_ranges_match_their_order() {
     let mut rng = Rng::new(1, 1);
     assert_sorts((0..3000).map(|_| tree(&mut rng, 3)));
     for _ in 0..100 {
-        assert!(!is_range_refused(&mut rng, 20, |rng| tree(rng, 2)));
+        assert_random_range(&mut rng, 20, |rng| tree(rng, 2));
     }
 }
 
 fn decimal(rng: &mut Rng) -> Decimal {
     let magnitude = (number(rng) >> rng.pick(&[33, 100, 120])).cast_signed();
     Decimal::from_i128_with_scale(magnitude * rng.pick(&[1, -1]), rng.below(29) as u32)
-}
-
-#[test]
-fn range_of_keys_with_another_order_is_right_or_fails_the_test() {
-    let mut rng = Rng::new(1, 2);
-    let mut refused = [0, 0];
-    for _ in 0..200 {
-        let count = rng.below(6);
-        let price = |rng: &mut Rng| Decimal::from(rng.below(120));
-        refused[0] += u64::from(is_range_refused(&mut rng, count, price));
-        refused[1] += u64::from(is_range_refused(&mut rng, count, |rng| Reverse(rng.below(9))));
-    }
-    assert!(refused.iter().all(|count| (20..180).contains(count)), "{refused:?}");
-}
-
-#[test]
-#[should_panic(expected = "ranges of \"rows\" can miss rows")]
-fn first_row_of_a_prefix_in_another_order_fails_the_test() {
-    let tx = holding(&[(1_u8, Reverse(1_u8)), (1, Reverse(2))]);
-    tx.prefix(rows::<(u8, Reverse<u8>), ()>(), &1).next();
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod hotel;
 mod index_keys;
 mod indexes;
 mod inputs;
+mod key_orders;
 mod keys;
 mod life;
 mod map;

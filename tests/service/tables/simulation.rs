@@ -1,4 +1,4 @@
-//! What `Simulation::for_tables` finds: bad releases, wrong reads and ranges that differ from `Ord`.
+//! What `Simulation::for_tables` finds: bad releases and wrong reads.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -18,7 +18,7 @@ const RETIRED: Table<u8, ()> = Table::new("retired");
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum Command {
     Add(u64),
-    /// Replies with the highest account, as it intends.
+    /// Replies with the highest account.
     Highest,
 }
 
@@ -153,9 +153,7 @@ fn read_that_no_state_explains_is_not_linearizable() {
 
 #[test]
 #[ignore = "slow"]
-fn range_that_differs_from_ord_fails_in_a_command_and_in_a_read() {
-    let command = Question::Command(Command::Highest);
-    assert_fails(&simulation(command.clone()), &["newest-first", "`Ord`"]);
-    assert_fails(&simulation(command).with_operator(), &["panicked", "newest-first", "`Ord`"]);
-    assert_fails(&simulation(Question::Query(Read::new(highest))), &["newest-first", "`Ord`"]);
+fn range_of_reversed_keys_passes() {
+    simulation(Question::Command(Command::Highest)).with_operator().run().unwrap();
+    simulation(Question::Query(Read::new(highest))).linearizable_as_app().run().unwrap();
 }

@@ -10,7 +10,6 @@
 mod amount;
 mod borrowed;
 mod reader;
-mod samples;
 mod timestamp;
 mod writer;
 
@@ -21,7 +20,6 @@ pub(crate) use self::amount::with_amounts_as_text;
 pub use self::amount::{Amount, ParseAmountError};
 pub use self::borrowed::{Borrowed, Borrows, Element, TextPrefix};
 pub(crate) use self::reader::{decode, decode_start, describe, describe_as_amounts};
-pub(crate) use self::samples::samples;
 pub use self::timestamp::Timestamp;
 pub(crate) use self::writer::append;
 use crate::types::codec::cbor::scratch;
@@ -48,10 +46,10 @@ const SIGN: u64 = 1 << 63;
 /// The key of a [`Table`](crate::tables::Table): a number, string, byte string, option, sequence, tuple,
 /// struct or enum. It must not hold a map, or use `flatten`, `tag` or `skip_serializing_if`.
 ///
-/// Rows are in the order that `#[derive(Ord)]` gives to what the key serializes. Any other `Ord`,
-/// such as that of `Reverse`, or of a time or a decimal that serializes as text, is not used: take
-/// a [`Timestamp`] or an [`Amount`] instead, and `rev` for a descending order. A range over keys that
-/// sort otherwise than their `Ord` fails its command or read.
+/// Scans follow the key's `Ord`. They are fast if that is the order which `#[derive(Ord)]` gives to
+/// what the key serializes. Any other, such as that of `Reverse`, or of a time or a decimal that
+/// serializes as text, makes each scan read and sort keys: take a [`Timestamp`] or an [`Amount`]
+/// instead, and `rev` for a descending order. Keys that serialize differently are different keys.
 pub trait Key: Ord + Serialize + DeserializeOwned + 'static {}
 
 impl<K: Ord + Serialize + DeserializeOwned + 'static> Key for K {}

@@ -155,6 +155,11 @@ impl<'a> Scan<'a> {
         Self { leaves_gaps: false, ..self }
     }
 
+    /// Returns another scan of the keys that this one has not passed.
+    pub(crate) fn rest(&self) -> Self {
+        Self { bounds: self.bounds.clone(), sides: [None, None], ..*self }
+    }
+
     pub(crate) fn next(&mut self, end: End) -> io::Result<Option<(Bytes, Row)>> {
         let Some((key, source)) = self.advance(end)? else { return Ok(None) };
         Ok(Some((key.to_shared(), source.row(key.bytes())?)))

@@ -665,10 +665,10 @@ impl Queue {
                 let amount = next.amount();
                 let deadline = next.waiting.deadline;
                 if !self.drain.has_room(amount.commands, next.variant, deadline, now) {
-                    if self.sum.entries == 0 {
+                    if self.sum.entries == 0 && !self.drain.has_next_batch() {
                         break;
                     }
-                    // A change of the members must not wait for a state machine that is stuck.
+                    // Slow commands must hold up neither a change of the members nor cheap ones.
                     self.pending.pause();
                     continue;
                 }

@@ -184,6 +184,8 @@ pub(crate) struct Shared {
     pub(crate) is_repairing: AtomicBool,
     /// The apply task waits for a snapshot above this slot, unless it has reached it. Rule N18.
     catch_up_above: AtomicU64,
+    /// The last deadline, in nanoseconds, of a command that may wait for longer than the request timeout.
+    pub(crate) patient_until: AtomicU64,
     /// Each open command stream holds a clone.
     pub(crate) stream_token: Arc<()>,
     /// The executable of a state machine in memory that is not audited.
@@ -278,6 +280,7 @@ impl Shared {
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             catch_up_above: AtomicU64::new(0),
+            patient_until: AtomicU64::new(0),
             stream_token: Arc::default(),
             build: OnceLock::new(),
             faults: StateFaults::default(),
@@ -409,8 +412,10 @@ impl Shared {
         Slot::new(self.catch_up_above.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn has_command_streams(&self) -> bool {
+    /// Returns whether a consumer or a caller would lose what a snapshot skips.
+    pub(crate) fn needs_every_slot(&self) -> bool {
         Arc::strong_count(&self.stream_token) > 1
+            || self.clock.now().nanos() < self.patient_until.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_catch_up_above(&self, slot: Slot) {

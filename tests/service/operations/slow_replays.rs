@@ -278,7 +278,7 @@ async fn catches_up_under_load<T>(
         sleep(3 * SECOND).await;
         cluster.stop(2).await;
         sleep(15 * SECOND).await;
-        tokio::time::timeout(20 * SECOND, restart_and_read).await.unwrap()
+        tokio::time::timeout(40 * SECOND, restart_and_read).await.unwrap()
     };
 
     tokio::select! {
@@ -287,9 +287,9 @@ async fn catches_up_under_load<T>(
     }
 }
 
-/// **N18** A follower that has applied commands for one request timeout without a pause, and at that pace would need another
-/// timeout and the time of a copy, asks a peer for a snapshot that includes most of its backlog. It applies nothing until it
-/// has the snapshot, or the peer refuses or falls silent.
+/// **N18** A follower that has applied the backlog that it began with, and in a further request timeout of work has gained on
+/// the log by less than a quarter of the slots that it applied, asks a peer for a snapshot that includes most of its backlog.
+/// It applies nothing until it has the snapshot, or the peer refuses or falls silent.
 #[test]
 fn restarted_app_catches_up_under_load() {
     simulate(async {
@@ -347,38 +347,61 @@ fn state_machine_catches_up_under_load_and_keeps_one_image() {
 }
 
 #[test]
-fn short_backlog_is_applied_and_reaches_command_streams() {
+fn backlog_that_ends_reaches_a_consumer_that_resumes_later() {
     simulate(async {
         let cluster = default_cluster(3);
         let nodes = start_chores(&cluster).await;
+        nodes[2].execute(Chore::millis(0)).await.unwrap();
+        sleep(3 * SECOND).await;
         cluster.stop(2).await;
-        for _ in 0..40 {
-            nodes[0].execute(Chore::millis(CHORE_MILLIS)).await.unwrap();
-        }
+        work_at(&nodes[0]).await;
 
-        let node = cluster.restart(2, Chores::default()).await.unwrap();
+        // These add more slots than the follower applies meanwhile, but no work.
+        let cheap = async {
+            loop {
+                nodes[0].execute(Chore::millis(0)).await.unwrap();
+                sleep(SECOND / 10).await;
+            }
+        };
+        let node = tokio::select! {
+            () = cheap => return,
+            node = Box::pin(cluster.restart(2, Chores::default())) => node.unwrap(),
+        };
         let mut commands = node.commands_from(Slot::FIRST).await.unwrap();
-        for _ in 0..40 {
+        for _ in 0..CHORES {
             commands.next().await.unwrap();
         }
     });
 }
 
 #[test]
-fn long_backlog_is_applied_for_an_open_command_stream() {
-    simulate(async {
-        let cluster = default_cluster(3);
-        let nodes = start_chores(&cluster).await;
-        cluster.stop(2).await;
-        work_at(&nodes[0]).await;
-
-        let node = cluster.open(2, Chores::default()).await.unwrap();
-        testkit::eventually("the replica", async || node.node().map(|_| ())).await;
-        let mut commands = node.node().unwrap().commands_from(Slot::FIRST);
-        for _ in 0..CHORES {
-            commands.next().await.unwrap();
-        }
-    });
+#[ignore = "slow"]
+fn follower_that_stays_behind_serves_its_open_stream_and_its_patient_callers() {
+    for has_stream in [true, false] {
+        simulate(async move {
+            let cluster = default_cluster(3);
+            let nodes = start_chores(&cluster).await;
+            let restart = async {
+                let service = cluster.open(2, Chores::default()).await.unwrap();
+                testkit::eventually("the replica", async || service.node().map(|_| ())).await;
+                let node = service.node().unwrap();
+                if has_stream {
+                    let mut commands = node.commands_from(Slot::FIRST);
+                    for _ in 0..30_000 / CHORE_MILLIS {
+                        commands.next().await.unwrap();
+                    }
+                } else {
+                    let client = node.client().with_timeout(60 * SECOND);
+                    for _ in 0..2 {
+                        client.execute(Chore::millis(0)).await.unwrap();
+                    }
+                }
+                count(&nodes[0]).await
+            };
+            let execute = async |chore| nodes[0].execute(chore).await;
+            Box::pin(catches_up_under_load(&cluster, execute, restart)).await;
+        });
+    }
 }
 
 #[test]

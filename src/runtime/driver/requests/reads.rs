@@ -24,6 +24,7 @@ use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reads::{PeerRead, Settled};
 use crate::runtime::pipeline::waiters::Waiting;
+use crate::runtime::shared::CHECK_INTERVAL_MAX;
 use crate::runtime::wire::frame::HostFrame;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::catalog;
@@ -59,6 +60,8 @@ impl Requests {
         }
 
         let is_refusing = env.shared.refuses_requests();
+        // A caller may have read the clock after this turn began.
+        let usual_deadline = now.after(env.options.request_timeout).after(CHECK_INTERVAL_MAX);
         for request in requests.drain(..) {
             let (kind, waiting) = request.into_waiting();
             self.deadlines.note(&waiting);
@@ -72,6 +75,11 @@ impl Requests {
                     let has_taken = &env.shared.has_taken_commands;
                     if tag.is_for_machine() && !has_taken.load(Ordering::Relaxed) {
                         has_taken.store(true, Ordering::Relaxed);
+                    }
+                    // Such a caller can outwait a backlog, but a snapshot would skip its reply (N18).
+                    if waiting.deadline > usual_deadline && tag.is_for_machine() {
+                        let deadline = waiting.deadline.nanos();
+                        env.shared.patient_until.fetch_max(deadline, Ordering::Relaxed);
                     }
                     self.queue.push(tag, payload, waiting, now);
                 }

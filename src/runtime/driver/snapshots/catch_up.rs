@@ -1,11 +1,11 @@
-//! Lets a follower take a peer's snapshot in place of a backlog that it would apply for long. Rule N18.
+//! Lets a follower take a peer's snapshot in place of a backlog that does not end. Rule N18.
 //!
 //! The snapshot moves like that of a repair, but the replica can do without it.
 //!
 //! # Invariants
 //!
 //! - No state that is in doubt, or that was recomputed and is not confirmed, is replaced for its backlog.
-//! - No backlog is skipped while a command stream is open.
+//! - No backlog is skipped while a command stream is open, or a patient caller may wait for a reply.
 
 use core::time::Duration;
 
@@ -31,6 +31,11 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
+    /// Such a member's backlog is the whole log, and no consumer has a position in it.
+    fn is_new_member(&self, env: &Env) -> bool {
+        env.shared.committed_at_start == Slot::ZERO && !self.was_current
+    }
+
     pub(super) fn on_copied(&mut self, took: Duration) {
         self.lag = Lag::default();
         self.attempts = 0;
@@ -44,7 +49,7 @@ fn time_at_rate_limit(env: &Env, bytes: u64) -> Duration {
 }
 
 impl Snapshots {
-    /// Tells the apply task to wait for a snapshot, if its backlog takes longer than that.
+    /// Tells the apply task to wait for a snapshot, if its backlog stays, and takes longer than that.
     pub(super) fn tend_catch_up(&mut self, deps: &Deps<'_>) {
         let Env { shared, options, .. } = deps.env;
         let applied = shared.applied();
@@ -52,8 +57,9 @@ impl Snapshots {
         let work = shared.meters.apply_time.total();
         let timeout = options.request_timeout;
         self.catch_up.was_current |= deps.progress.is_current();
+        let is_new = self.catch_up.is_new_member(deps.env);
 
-        if let Some(backlog) = self.catch_up.lag.observe(applied, committed, work, timeout)
+        if let Some(backlog) = self.catch_up.lag.observe(applied, committed, work, timeout, is_new)
             && backlog >= timeout.saturating_add(self.copy_time(deps.env))
             && self.may_catch_up(deps)
         {
@@ -94,7 +100,7 @@ impl Snapshots {
         let is_free = !self.repair.is_busy()
             && self.receiver.status().is_none()
             && !self.is_replacing_state(deps.env);
-        let is_allowed = !deps.env.leads && !needs_verdict && !shared.has_command_streams();
+        let is_allowed = !deps.env.leads && !needs_verdict && !shared.needs_every_slot();
         is_allowed && takes_snapshots && is_free
     }
 
@@ -103,7 +109,6 @@ impl Snapshots {
     fn may_take_from(&self, deps: &Deps<'_>, peer: ReplicaId) -> bool {
         let shared = &deps.env.shared;
         let releases = deps.links.releases();
-        let is_new_member = shared.committed_at_start == Slot::ZERO && !self.catch_up.was_current;
         let is_alike = match deps.env.audit_subject() {
             Some(Subject::App) => true,
             Some(Subject::Tables) => {
@@ -115,7 +120,7 @@ impl Snapshots {
             }
             None => shared.build.get().is_some_and(|own| releases.build(peer) == Some(*own)),
         };
-        is_new_member || is_alike
+        self.catch_up.is_new_member(deps.env) || is_alike
     }
 
     /// Returns the leader, which is seldom behind, and after that the other peers in turn.

@@ -367,12 +367,13 @@ async fn transfers_leadership_to_named_or_best_target() {
         let reason = failed(endpoints.ask(other, Request::Transfer { to }).await);
         assert_eq!(reason, format!("not the leader; {} is", id(leader)));
     }
+    let began = std::time::Instant::now();
     let answer = endpoints.ask(leader, Request::Transfer { to: Some(id(next)) }).await;
     let Answer::Transferred(TransferReport { leader: leads, ballot, took, .. }) = answer else {
         panic!("{answer:?}");
     };
     assert_eq!((leads, ballot.leader()), (id(next), id(next)));
-    assert!(took < Duration::from_secs(30), "{took:?}");
+    assert!(took <= began.elapsed(), "the report says {took:?}");
     assert_eq!(cluster.leader().await, next);
     // Without a target, the leader picks one.
     let Answer::Transferred(report) = endpoints.ask(next, Request::Transfer { to: None }).await

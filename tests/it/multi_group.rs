@@ -3,7 +3,9 @@
 mod load;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use paxos::low_level::host::{Host, HostError};
@@ -11,7 +13,9 @@ use paxos::storage::MemoryStorage;
 use paxos::{Config, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StopReason};
 use tokio::time::sleep;
 
-use crate::support::{Marks, Op, config, id, mark, marked, simulate, soon, storage, until};
+use crate::support::{
+    Marks, Op, PATIENCE, config, id, mark, marked, simulate, soon, storage, until,
+};
 
 /// Hosts that all run the groups from 0 up.
 struct Fleet {
@@ -270,19 +274,21 @@ async fn blocking_and_panicking_state_machines_do_not_stall_other_groups() {
     let hosts = Fleet::start(1, 2).await;
     let (host, slow) = (&hosts.hosts[&0], GroupId::new(5));
     host.create(slow, hosts.members()).await.unwrap();
-    let slow = host.group(slow).start(Marks::default()).await.unwrap();
+    let marks = Marks::default();
+    let kept = Arc::clone(&marks.kept);
+    let slow = host.group(slow).start(marks).await.unwrap();
     for _ in 0..8 {
         slow.client().execute(Op::Block(Duration::from_millis(30))).await.unwrap();
     }
     assert!(hosts.nodes[&(0, 1)].client().execute(Op::Trap).await.is_err());
     assert!(matches!(hosts.nodes[&(0, 1)].stopped().await, StopReason::Apply { .. }));
-    let (client, blocked_for) = (slow.client(), Duration::from_secs(3));
-    let begin = Instant::now();
-    let blocked = tokio::spawn(async move { client.execute(Op::Block(blocked_for)).await });
+
+    let client = slow.client().with_timeout(PATIENCE);
+    let blocked = tokio::spawn(async move { client.execute(Op::Hold).await });
+    until("a blocked thread", || kept.held.load(SeqCst) == 1).await;
     for nth in 1..=5 {
-        sleep(Duration::from_millis(10)).await;
         assert_eq!(mark(&hosts.nodes[&(0, 0)].client(), 0).await.unwrap(), nth);
     }
-    assert!(begin.elapsed() < blocked_for, "the writes waited for the blocked group");
+    kept.releases.store(true, SeqCst);
     blocked.await.unwrap().unwrap();
 }

@@ -87,15 +87,11 @@ impl Site {
     fn assert_released(&self, place: usize) {
         let lock = self.scratch.path().join(place.to_string()).join("LOCK");
         // A child process that another test is spawning shares our descriptors until its exec.
-        let begin = std::time::Instant::now();
         let check = || {
             bind(self.carrier, self.addresses[place])?;
             std::fs::File::open(&lock)?.try_lock().map_err(std::io::Error::from)
         };
-        while let Err(error) = check() {
-            assert!(begin.elapsed() < Duration::from_secs(1), "not released: {error}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        testkit::retry_within(testkit::PATIENCE, check).expect("the node has released both");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handling of a peer that violates the protocol, on every carrier.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use paxos_core::port::{Lane, Sent, Transport as _, TransportEvent};
 use paxos_transport_quic::Limits;
@@ -100,7 +100,19 @@ async fn fragmented_frames_are_reassembled_and_ignorable_ones_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t08_slow_hello_times_out_without_delaying_other_peers() {
+async fn t08_slow_hello_delays_no_other_peer() {
+    // The test gives up before these handshakes do.
+    let mut attack = Attack::new(&Limits { handshake_timeout: 3 * PATIENCE, ..Limits::default() });
+    let _silent = attack.connect().await;
+    let mut slow = attack.connect().await;
+    slow.say(&opening(0, &hello())[..20]).await;
+
+    let _linked = attack.link().await;
+    assert_eq!(attack.host.handle.links().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn t08_slow_hello_times_out_and_leaves_the_link() {
     let limits = Limits {
         handshake_timeout: Duration::from_secs(3),
         // The valid peer also stays silent once it is linked.
@@ -108,17 +120,14 @@ async fn t08_slow_hello_times_out_without_delaying_other_peers() {
         ..Limits::default()
     };
     let mut attack = Attack::new(&limits);
-    let began = Instant::now();
     let silent = attack.connect().await;
     let mut slow = attack.connect().await;
     slow.say(&opening(0, &hello())[..20]).await;
-    // A valid connection is served in the meantime.
     let _linked = attack.link().await;
-    assert!(began.elapsed() < limits.handshake_timeout, "no handshake timed out");
+
     for mut connection in [silent, slow] {
         assert!(connection.closed().await.contains("no Hello within"));
     }
-    assert!(began.elapsed() < PATIENCE / 2);
     let (peer, reason) = attack.host.refused("no Hello").await;
     assert_eq!(peer, KEYS.then_some(id(2)), "the key identifies the peer before Hello");
     assert!(reason.starts_with("too slow"), "{reason}");

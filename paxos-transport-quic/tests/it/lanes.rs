@@ -167,42 +167,26 @@ async fn frame_sent_before_the_link_is_up_is_dropped() {
 /// of stream priorities (<https://github.com/quinn-rs/quinn/issues/1131>).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t04_a_bulk_transfer_does_not_delay_control() {
-    let (mut one, mut other) = pair(&Limits::default()).await;
-    // Retry, because a busy machine can be slow for a while. Real head-of-line blocking fails every
-    // time.
-    let mut medians = Vec::new();
-    while medians.len() < 4 {
-        let median = wait_beside_bulk(&mut one, &mut other).await;
-        if median < Duration::from_millis(50) {
-            return;
-        }
-        medians.push(median);
-    }
-    panic!("median heartbeat latencies too high: {medians:?}");
-}
-
-/// Returns the median latency of a small control frame while the bulk lane is saturated.
-async fn wait_beside_bulk(one: &mut Host, other: &mut Host) -> Duration {
+    let limits = Limits { bulk_bytes_max: 64 << 20, ..Limits::default() };
+    let (mut one, mut other) = pair(&limits).await;
     let chunk = Bytes::from(vec![1; 256 << 10]);
-    let mut waits = Vec::new();
-    let end = Instant::now() + Duration::from_millis(800);
-    let mut bulk = 0_u64;
-    while Instant::now() < end {
-        while one.send(2, frame(Lane::Bulk, chunk.clone())) == Sent::Queued {}
-        let sent = Instant::now();
-        one.send(2, frame(Lane::Control, &b"beat"[..]));
-        loop {
-            let bytes = other.frame().await;
-            if bytes.len() == 4 {
-                break;
-            }
-            bulk += bytes.len() as u64;
-        }
-        waits.push(sent.elapsed());
+    // The bulk connection is dialled for its first frame, which anything would overtake.
+    assert_eq!(one.send(2, frame(Lane::Bulk, chunk.clone())), Sent::Queued);
+    other.frame().await;
+
+    // The lane holds more than the receiver's buffers, so some chunks cannot leave before it reads.
+    let mut queued = 0;
+    while one.send(2, frame(Lane::Bulk, chunk.clone())) == Sent::Queued {
+        queued += 1;
     }
-    waits.sort_unstable();
-    assert!(bulk > 1 << 20, "the transfer ran: {bulk} bytes");
-    waits[waits.len() / 2]
+    assert_eq!(one.send(2, frame(Lane::Control, &b"beat"[..])), Sent::Queued);
+
+    let mut earlier = 0;
+    while other.frame().await.len() == chunk.len() {
+        earlier += 1;
+    }
+    assert!(earlier < queued, "the heartbeat waited for all {queued} chunks");
+    assert_eq!(one.handle.connections(), 2, "the transfer has a connection of its own");
 }
 
 /// t11: the QUIC library's chunks are slices of a 64 KiB receive buffer, so a small payload could

@@ -1,6 +1,6 @@
 //! Links: one per peer regardless of which side dials, across restarts and membership changes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use paxos_core::port::{Lane, Sent, Transport as _, TransportEvent};
 use paxos_transport_quic::{Identity, Limits};
@@ -84,7 +84,7 @@ async fn t10_new_incarnation_replaces_the_old_link_immediately() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_restarts_on_its_port_is_linked_again_soon() {
+async fn a_peer_that_restarts_on_its_port_is_linked_without_waiting_for_a_backoff() {
     let (mut seats, members) = support::seats(2);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key.pem");
@@ -94,10 +94,11 @@ async fn a_peer_that_restarts_on_its_port_is_linked_again_soon() {
     seats[0].identity = Some(identity);
     let address = seats[0].member.addresses[0].clone();
     let format = support::format(id(1), &members);
-    let mut two = Host::start(seats[1].options(&members), life(1));
+    // The test gives up before this backoff ends.
+    let limits = Limits { backoff: (3 * PATIENCE, 3 * PATIENCE), ..Limits::default() };
+    let mut two = Host::start(seats[1].options(&members).limits(limits), life(1));
     let mut one = Host::start(seats[0].options(&members), life(1));
     two.up(1).await;
-    let mut fastest = Duration::MAX;
     for boot in 2..5 {
         one.up(2).await;
         drop(one);
@@ -106,15 +107,10 @@ async fn a_peer_that_restarts_on_its_port_is_linked_again_soon() {
             support::options(&format, Identity::load(&path).unwrap()).listen(address.clone())
         })
         .await;
-        let began = Instant::now();
         one = Host::wrap(transport, life(boot));
         // A connection that the old incarnation completed while stopping may briefly become a link.
         while two.up(1).await != life(boot) {}
-        fastest = fastest.min(began.elapsed());
     }
-    // Use the best time: a busy machine may be slow once, but a dialler that waits for its backoff
-    // is slow every time.
-    assert!(fastest < Duration::from_secs(1), "linked after {fastest:?} at best");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

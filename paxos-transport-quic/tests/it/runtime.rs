@@ -40,6 +40,10 @@ impl Runtime for Lossy {
         TokioRuntime.new_timer(at)
     }
 
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         TokioRuntime.spawn(task);
     }
@@ -148,8 +152,15 @@ async fn link_survives_ten_percent_packet_loss() {
 
 /// t06: with 1% packet loss, a lost heartbeat arrived 27 ms late, because the peer could delay each
 /// acknowledgement by 25 ms.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn t06_lost_heartbeat_is_retransmitted_within_milliseconds() {
+    // Paused time jumps to the next timer while a packet is in the kernel. With this timer, each
+    // packet takes at most a millisecond.
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
     let (seats, members) = support::seats(2);
     let counts = Arc::new(Counts { is_aimed: true, ..Counts::default() });
     let mut runtimes = [Some(Lossy(Arc::clone(&counts))), None].into_iter();
@@ -169,7 +180,7 @@ async fn t06_lost_heartbeat_is_retransmitted_within_milliseconds() {
         // The first rounds let both sides measure the round-trip time.
         let lost = counts.lost.load(Ordering::Relaxed);
         counts.aims.store(round >= 20, Ordering::Relaxed);
-        let began = Instant::now();
+        let began = tokio::time::Instant::now();
         assert_eq!(hosts[0].send(2, frame(Lane::Control, vec![1; FRAME_BYTES])), Sent::Queued);
         hosts[1].frame().await;
         if counts.lost.load(Ordering::Relaxed) > lost {
@@ -177,7 +188,5 @@ async fn t06_lost_heartbeat_is_retransmitted_within_milliseconds() {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // Use the best time: a busy machine is often slow, but waiting for the timer is slow every
-    // time.
     assert!(fastest < Duration::from_millis(25), "fastest retransmission took {fastest:?}");
 }

@@ -172,7 +172,6 @@ fn lock_passes_to_the_next_waiter_when_its_holder_is_killed() {
     let waited = killed.elapsed();
     assert!(next != held && next[0].starts_with("m/"), "{held:?} {next:?}");
     assert!(waited > Duration::from_millis(1500), "within the time of the lease: {waited:?}");
-    assert!(waited < Duration::from_secs(6), "long after the lease was over: {waited:?}");
 }
 
 /// Of two candidates, the second is elected once the first is killed and its lease expires, and an

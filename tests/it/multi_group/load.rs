@@ -149,25 +149,26 @@ async fn leader_that_gets_stuck_as_it_wakes_is_replaced() {
 async fn first_slow_calls_of_state_machines_leave_the_host_running() {
     let fleet = Fleet::start(1, 1).await;
     let host = &fleet.hosts[&0];
+    let kept = Marks::default().kept;
     let mut slow = Vec::new();
     for group in (1..=3).map(GroupId::new) {
         host.create(group, fleet.members()).await.unwrap();
-        slow.push(host.group(group).start(Marks::default()).await.unwrap());
+        let marks = Marks { kept: Arc::clone(&kept), ..Marks::default() };
+        slow.push(host.group(group).start(marks).await.unwrap());
     }
     fleet.settle(&[1]).await;
 
-    let blocked_for = Duration::from_secs(4);
-    let begin = Instant::now();
-    let calls =
-        join_all(slow.iter().map(async |node| node.client().execute(Op::Block(blocked_for)).await));
+    let hold = async |node: &Node<Marks>| {
+        node.client().with_timeout(PATIENCE).execute(Op::Hold).await.unwrap();
+    };
     let writes = async {
+        until("three blocked threads", || kept.held.load(Ordering::SeqCst) == 3).await;
         for nth in 1..=5 {
-            sleep(Duration::from_millis(20)).await;
             fleet.write(0, nth).await;
         }
-        assert!(begin.elapsed() < blocked_for, "timers or drivers waited for a state machine");
+        kept.releases.store(true, Ordering::SeqCst);
     };
-    tokio::join!(calls, writes);
+    tokio::join!(join_all(slow.iter().map(hold)), writes);
 }
 
 #[tokio::test]

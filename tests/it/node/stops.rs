@@ -128,7 +128,7 @@ impl CommandCodec<Op> for Newer {
     fn encode(&self, command: &Op) -> Result<Bytes, CodecError> {
         match command {
             Op::Trap => Err(CodecError("traps are not for this codec".to_owned())),
-            Op::Mark(_) | Op::Place | Op::Weight(_) | Op::Mute | Op::Block(_) => {
+            Op::Mark(_) | Op::Place | Op::Weight(_) | Op::Mute | Op::Block(_) | Op::Hold => {
                 CommandCodec::<Op>::encode(&Postcard, command)
             }
         }

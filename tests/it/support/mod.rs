@@ -40,6 +40,8 @@ pub(crate) enum Op {
     Place,
     /// Blocks the thread for this long.
     Block(Duration),
+    /// Blocks the thread until the test sets [`Kept::releases`].
+    Hold,
 }
 
 /// A query for this name panics.
@@ -77,6 +79,10 @@ pub(crate) struct Kept {
     pub(crate) apply_gate: tokio::sync::Mutex<()>,
     /// Makes the notice of a skipped slot panic.
     pub(crate) panics_on_skip: AtomicBool,
+    /// Counts the calls of [`Op::Hold`] that have begun.
+    pub(crate) held: AtomicU64,
+    /// Ends every [`Op::Hold`].
+    pub(crate) releases: AtomicBool,
 }
 
 #[async_trait]
@@ -107,6 +113,13 @@ impl StateMachine for Marks {
                 Op::Weight(weight) => replies.push(weight.len() as u64),
                 Op::Block(duration) => {
                     std::thread::sleep(duration);
+                    replies.push(0);
+                }
+                Op::Hold => {
+                    self.kept.held.fetch_add(1, Ordering::SeqCst);
+                    testkit::wait_for("the release", || {
+                        self.kept.releases.load(Ordering::SeqCst).then_some(())
+                    });
                     replies.push(0);
                 }
                 Op::Trap => panic!("deliberate panic from Op::Trap"),

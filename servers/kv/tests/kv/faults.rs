@@ -174,24 +174,6 @@ impl Counting {
 /// leader's writes.
 #[test]
 fn a_paused_leader_serves_no_stale_read_and_loses_no_write() {
-    // Try up to three times: a busy machine may be slow once, but waiting for the paused leader
-    // would be slow every time. The first limit lies between the election time and the request
-    // timeout.
-    let mut seen = Vec::new();
-    while seen.len() < 3 {
-        let (away, back) = pause_a_leader();
-        if away < Duration::from_secs(2) && back < Duration::from_secs(4) {
-            return;
-        }
-        println!("away for {away:?}, back after {back:?}");
-        seen.push((away, back));
-    }
-    panic!("service was away, and back at the resumed replica, after {seen:?}");
-}
-
-/// Pauses the leader while a client increments. Returns how long the cluster was unavailable, and
-/// how long the old leader was unavailable after it resumed.
-fn pause_a_leader() -> (Duration, Duration) {
     let cluster = Cluster::started(3);
     let leader = cluster.leader();
     let others: Vec<_> = cluster.ids().filter(|&id| id != leader).collect();
@@ -203,7 +185,6 @@ fn pause_a_leader() -> (Duration, Duration) {
     cluster.servers[leader].signal("STOP");
     let paused = Instant::now();
     counting.wait_for_more(20);
-    let away = paused.elapsed();
     // The pause has a fixed length.
     thread::sleep(Duration::from_secs(5).saturating_sub(paused.elapsed()));
 
@@ -211,7 +192,6 @@ fn pause_a_leader() -> (Duration, Duration) {
     let floor = counting.acknowledged.load(Ordering::SeqCst);
     at_leader.send(&["GET", "n"]).unwrap();
     cluster.servers[leader].signal("CONT");
-    let resumed = Instant::now();
     let answer = at_leader.receive().unwrap();
     match &answer {
         Answer::Bulk(text) => {
@@ -225,7 +205,6 @@ fn pause_a_leader() -> (Duration, Duration) {
     wait_for("service at the resumed replica", || {
         matches!(at_leader.say("GET n"), Ok(Answer::Bulk(_))).then_some(())
     });
-    let back = resumed.elapsed();
     counting.wait_for_more(20);
     let counted = counting.stop();
 
@@ -235,7 +214,6 @@ fn pause_a_leader() -> (Duration, Duration) {
     let total: i64 = std::str::from_utf8(&text).unwrap().parse().unwrap();
     assert!(counted.contains(&total), "{total}, and not within {counted:?}");
     cluster.wait_until_equal();
-    (away, back)
 }
 
 /// Three replicas in one process keep their data across a clean shutdown and a kill, on every

@@ -126,16 +126,15 @@ fn find_kv(options: &Options) -> Result<PathBuf, String> {
     }
 
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    let examples = own.parent().expect("a program is in a directory");
+    let profile = own.ancestors().nth(2).ok_or("give --kv PATH")?;
     if std::env::var_os("CARGO").is_some() {
-        let mut build = testkit::cargo_build(examples.parent().unwrap_or(examples));
-        let status = build.args(["--example", "kv"]).status();
+        let status = testkit::cargo_build(profile).args(["--bin", "kv"]).status();
         if !status.map_err(|error| format!("cannot run cargo: {error}"))?.success() {
             return Err("kv does not build".into());
         }
     }
 
-    let kv = examples.join("kv");
+    let kv = profile.join("kv");
     if !kv.exists() {
         return Err(format!("{} is missing: build it, or give --kv PATH", kv.display()));
     }

@@ -16,7 +16,6 @@ const UDP_RULE: &str = "pref 1 ipproto udp prohibit";
 fn in_namespace() -> bool {
     // The child's environment is cleared, and cargo needs the user's.
     if env::var_os("CARGO").is_some() {
-        // With an example, cargo selects the tests' features, and builds no library again.
         let mut cargo = testkit::cargo_build(&testkit::profile());
         cargo.args(["--bin", "paxosctl", "--example", "grpc"]);
         assert!(cargo.status().unwrap().success());

@@ -145,7 +145,7 @@ def measure_jetstream(
 def run(
     program: Path,
     port: int,
-    bench: Path = Path("target/release/examples/bench"),
+    bench: Path = Path("target/release/bench"),
     rounds: int = 3,
     seconds: float = 8.0,
     partitions: int = 3,

@@ -71,6 +71,8 @@ pub fn cargo_build(profile: &Path) -> Command {
 
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "--workspace", "--manifest-path"]).arg(manifest);
+    // With any example, cargo selects the tests' features, and builds no library again.
+    cargo.args(["--example", "mutants"]);
     cargo.arg("--target-dir").arg(profile.parent().expect("a profile is in a target directory"));
     cargo.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
 

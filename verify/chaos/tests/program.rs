@@ -4,14 +4,18 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::OnceLock;
 
-use testkit::built;
+use testkit::{built, cargo_build, profile};
 
 use super::anomalies::sound_history;
 use crate::history;
 
 pub(super) fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| built(&["chaos", "kv"]).join("chaos"))
+    BINARY.get_or_init(|| {
+        let kv = cargo_build(&profile()).args(["--bin", "kv"]).status();
+        assert!(kv.unwrap().success(), "cannot build kv");
+        built(&["chaos"]).join("chaos")
+    })
 }
 
 fn run<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> (Output, String) {

@@ -224,7 +224,7 @@ fn restart_without_the_certificates_is_refused_unless_that_is_meant() {
 #[test]
 fn three_nodes_in_one_process_keep_their_protections_too() {
     on_each_server(|node| {
-        if !["examples/kv", "shard-store", "topics"].contains(&node.server.program) {
+        if !["kv", "shard-store", "topics"].contains(&node.server.program) {
             return;
         }
 

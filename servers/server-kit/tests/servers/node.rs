@@ -18,8 +18,7 @@ use crate::table::{SERVERS, Server};
 /// Each server's hard limit on open files. Its soft limit is lower.
 pub(crate) const FILES_MAX: usize = 256;
 
-/// The directory of the programs. With an example, cargo selects the features of
-/// `cargo test --workspace`, so it builds no library again.
+/// The directory of the programs.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
     let profile = testkit::profile();
     let mut cargo = testkit::cargo_build(&profile);

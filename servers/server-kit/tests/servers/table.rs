@@ -16,7 +16,7 @@ pub(crate) struct Server {
 }
 
 pub(crate) static SERVERS: [Server; 5] = [
-    Server { program: "examples/kv", configure: run, ping: b"PING\r\n", pong: b"+PONG" },
+    Server { program: "kv", configure: run, ping: b"PING\r\n", pong: b"+PONG" },
     Server { program: "shard-store", configure: shard_store, ping: b"PING\r\n", pong: b"+PONG" },
     Server {
         program: "topics",

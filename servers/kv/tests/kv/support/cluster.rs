@@ -22,8 +22,7 @@ pub(crate) fn paxosctl_binary() -> &'static Path {
     BINARY.get_or_init(|| {
         let profile = binary().parent().unwrap();
         let mut cargo = cargo_build(profile);
-        // With an example, cargo selects the tests' features, and builds no library again.
-        cargo.args(["--bin", "paxosctl", "--example", "kv"]);
+        cargo.args(["--bin", "paxosctl"]);
         assert!(cargo.status().unwrap().success());
         profile.join("paxosctl")
     })

@@ -212,8 +212,14 @@ pub(crate) async fn compaction(
     member: Member,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Status> {
-    let header = match member.propose(Command::Trim(Revision(request.revision))).await? {
+    let before = Revision(request.revision);
+    let summary = *member.summary.borrow();
+    let is_below_floor = summary.oldest < before && before <= summary.trimmed;
+
+    let header = match member.propose(Command::Trim(before)).await? {
         Reply::Plain(revision) => member.header(revision),
+        // The command has compacted the history from before a restore, which its reply cannot show.
+        Reply::Refused(Refusal::Trimmed(_)) if is_below_floor => member.header_now(),
         // In etcd, revision 0 counts as compacted only after the first compaction.
         Reply::Refused(Refusal::Trimmed(Revision(0))) if request.revision == 0 => {
             member.header_now()

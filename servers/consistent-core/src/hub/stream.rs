@@ -298,11 +298,12 @@ impl Stream {
             && !self.is_full()
             && let Some((from, id)) = self.behind.pop_first()
         {
-            if from >= store.trimmed() {
+            let readable = store.first_readable(from);
+            if readable == from {
                 self.read_page(id, store, &mut budget);
             } else if let Some(watch) = self.watches.remove(&id) {
                 ended.push((id, watch.interest.span));
-                self.push(id, store.revision(), Kind::Compacted(store.trimmed()));
+                self.push(id, store.revision(), Kind::Compacted(readable));
             }
         }
 
@@ -315,18 +316,29 @@ impl Stream {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let mut events = Vec::new();
         let mut bytes = 0;
-        let mut next = store.revision().next();
+        let mut next = watch.next;
         for changes in store.changes(watch.next) {
+            // No watch crosses the gap of a restore. Its client may have listed the keys in another
+            // history, such as that of a cluster which had come up empty.
+            if next < store.trimmed() && changes[0].revision() > next.next() {
+                break;
+            }
+
             let earlier = events.len();
             events.extend(watch.interest.select(changes, store));
             bytes += size(&events[earlier..]);
             if *budget == 0 || (earlier > 0 && bytes > QUEUE_BYTES) {
                 events.truncate(earlier);
-                next = changes[0].revision();
-                self.behind.insert((next, id));
                 break;
             }
+            next = changes[0].revision().next();
             *budget = budget.saturating_sub(changes.len());
+        }
+
+        if next >= store.trimmed() && store.changes(next).next().is_none() {
+            next = store.revision().next();
+        } else {
+            self.behind.insert((next, id));
         }
 
         watch.next = next;

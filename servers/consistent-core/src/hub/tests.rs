@@ -244,3 +244,31 @@ fn large_revision_under_many_watches_is_read_from_the_history() {
     bench.put(&(8..=255).collect::<Vec<_>>(), 1);
     assert!(matches!(other.next(), Next::Idle), "a watch that does not match fell behind");
 }
+
+#[test]
+fn watch_from_before_a_restore_gets_the_history_and_ends_at_the_floor() {
+    let mut bench = Bench::new();
+    bench.put(&[1], 1);
+    bench.put(&[1], 1);
+    bench.store.raise_revision(Revision(100));
+    bench.hub.reset(&bench.store);
+    bench.put(&[1], 1);
+
+    for (start, expected, is_ended) in
+        [(1, &[2, 3][..], true), (4, &[], true), (50, &[], true), (100, &[101], false)]
+    {
+        bench.watch(1, Some(start));
+        let mut revisions = Vec::new();
+        let mut compacted = None;
+        for notice in bench.drain() {
+            match notice.kind {
+                Kind::Events { events, .. } => {
+                    revisions.extend(events.iter().map(|event| event.change.revision().0));
+                }
+                Kind::Compacted(at) => compacted = Some(at.0),
+                _ => {}
+            }
+        }
+        assert_eq!((&revisions[..], compacted), (expected, is_ended.then_some(100)), "{start}");
+    }
+}

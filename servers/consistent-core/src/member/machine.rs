@@ -57,6 +57,8 @@ pub(crate) enum Answer {
 pub(crate) struct Summary {
     pub(crate) revision: Revision,
     pub(crate) trimmed: Revision,
+    /// The oldest revision that is kept, which may be from before a restore.
+    pub(crate) oldest: Revision,
     pub(crate) keys: u64,
     /// Total size of keys and values.
     pub(crate) bytes: u64,
@@ -121,6 +123,7 @@ impl Machine {
         self.summary.send_replace(Summary {
             revision: store.revision(),
             trimmed: store.trimmed(),
+            oldest: store.oldest(),
             keys,
             bytes,
             db_bytes: store.db_bytes(),

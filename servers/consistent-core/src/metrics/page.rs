@@ -35,7 +35,7 @@ fn state(member: &Member, page: &mut Page) {
     gauge(&names, "The newest revision.", summary.revision.0.unsigned_abs());
 
     let names = ["core_compacted", "etcd_debugging_mvcc_compact_revision"];
-    gauge(&names, "The oldest readable revision.", summary.trimmed.0.unsigned_abs());
+    gauge(&names, "The oldest readable revision.", summary.oldest.0.unsigned_abs());
     gauge(&["core_keys", "etcd_debugging_mvcc_keys_total"], "Keys with a value.", summary.keys);
     gauge(&["core_bytes"], "Bytes of the current keys and values.", summary.bytes);
     gauge(&["core_leases"], "Leases that are granted.", summary.leases);

@@ -89,7 +89,7 @@ impl Status {
             committed: status.replica.committed.number().max(summary.applied.number()),
             applied: summary.applied.number(),
             revision: summary.revision.0,
-            compacted: summary.trimmed.0,
+            compacted: summary.oldest.0,
             keys: summary.keys,
             bytes: summary.bytes,
             leases: summary.leases,

@@ -4,6 +4,8 @@
 //!
 //! - Each revision belongs to one write transaction and changes at least one key.
 //! - Compacted revisions are unreadable, whether or not they have been freed yet.
+//! - A restore compacts at its floor as far as commands and digests can tell, so they agree on every
+//!   release. Reads and watches still get the revisions that the backup had, but none of the gap.
 //! - Cloning is cheap, and a clone does not see later changes.
 
 use std::ops::Bound;
@@ -29,8 +31,10 @@ pub(crate) struct History {
     /// The changes of the transaction in progress.
     pending: Vec<Arc<Change>>,
     revision: Revision,
-    /// The oldest readable revision.
+    /// The last compaction or floor. Every revision from it on is readable.
     trimmed: Revision,
+    /// The oldest revision that is kept. It is below `trimmed` from a restore to the next compaction.
+    oldest: Revision,
     /// The last compaction that has been freed completely.
     swept: Revision,
     present: Totals,
@@ -64,6 +68,7 @@ impl History {
             pending: Vec::new(),
             revision: trimmed.max(Revision::FIRST),
             trimmed,
+            oldest: trimmed,
             swept: trimmed,
             present: Totals::default(),
             retained: 0,
@@ -85,6 +90,28 @@ impl History {
         self.trimmed
     }
 
+    pub(crate) fn oldest(&self) -> Revision {
+        self.oldest
+    }
+
+    /// Continues at a later revision, and keeps the history.
+    pub(crate) fn skip_to(&mut self, floor: Revision) {
+        self.revision = floor;
+        self.trimmed = floor;
+    }
+
+    /// Returns the first readable revision from `from` on.
+    pub(crate) fn first_readable(&self, from: Revision) -> Revision {
+        if from >= self.trimmed {
+            return from;
+        }
+
+        // A revision is no part of a gap if it has changes, or if the next one has.
+        let from = from.max(self.oldest);
+        let changed = self.log.since(from).next().map(|changes| changes[0].revision());
+        changed.map_or(self.trimmed, |next| from.max(Revision(next.0 - 1)).min(self.trimmed))
+    }
+
     pub(crate) fn present(&self) -> Totals {
         self.present
     }
@@ -104,8 +131,13 @@ impl History {
         self.keys.entries(span.bounds(), self.revision.next())
     }
 
-    /// Checks that a revision is neither compacted nor in the future.
+    /// Checks that a revision is neither compacted, nor lost in a restore, nor in the future.
     pub(crate) fn check_readable(&self, at: Option<Revision>) -> Result<(), Refusal> {
+        self.check_usable(at.filter(|at| *at > self.revision || self.first_readable(*at) != *at))
+    }
+
+    /// Checks a revision that a command names, which must not be below the floor either.
+    pub(crate) fn check_usable(&self, at: Option<Revision>) -> Result<(), Refusal> {
         match at {
             Some(at) if at > self.revision => Err(Refusal::Future),
             Some(at) if at < self.trimmed => Err(Refusal::Trimmed(self.trimmed)),
@@ -207,18 +239,22 @@ impl History {
     }
 
     /// Marks the revisions before `before` as compacted. [`History::sweep`] frees them later.
+    /// Up to a floor it does so although it refuses, because commands take those for compacted.
     pub(crate) fn trim(&mut self, before: Revision) -> Result<(), Refusal> {
+        if before > self.revision {
+            return Err(Refusal::Future);
+        }
+        self.oldest = self.oldest.max(before);
         if before <= self.trimmed {
             return Err(Refusal::Trimmed(self.trimmed));
         }
-        self.check_readable(Some(before))?;
         self.trimmed = before;
         Ok(())
     }
 
     /// Returns whether some compacted changes have not been freed yet.
     pub(crate) fn has_garbage(&self) -> bool {
-        self.swept < self.trimmed
+        self.swept < self.oldest
     }
 
     /// Frees about `changes_max` compacted changes, so that compacting a long history causes no
@@ -226,12 +262,12 @@ impl History {
     pub(crate) fn sweep(&mut self, changes_max: usize) {
         let mut left = changes_max;
         while left > 0 && self.has_garbage() {
-            let mut changes = self.log.pop(self.trimmed, left);
+            let mut changes = self.log.pop(self.oldest, left);
             if changes.is_empty() {
                 // The changes of the oldest readable revision stay, but the versions that they
                 // replaced can go.
-                changes = self.log.at(self.trimmed).to_vec();
-                self.swept = self.trimmed;
+                changes = self.log.at(self.oldest).to_vec();
+                self.swept = self.oldest;
             }
 
             left = left.saturating_sub(changes.len());
@@ -242,10 +278,10 @@ impl History {
     }
 
     fn sweep_key(&mut self, key: &Bytes) {
-        let trimmed = self.trimmed;
+        let oldest = self.oldest;
         self.retained -= self.keys.update(key, |versions| {
             let changes = &mut versions.changes;
-            let known = changes.partition_point(|change| change.revision() <= trimmed);
+            let known = changes.partition_point(|change| change.revision() <= oldest);
             // The last of these is the key's state at the oldest readable revision. Keep it unless
             // it is a delete.
             let exists = known > 0 && changes[known - 1].entry().is_some();
@@ -266,7 +302,7 @@ impl History {
 
     /// Returns the changes of each readable revision from `from` on, in order.
     pub(crate) fn changes(&self, from: Revision) -> impl Iterator<Item = &[Arc<Change>]> {
-        self.log.since(from.max(self.trimmed))
+        self.log.since(from.max(self.oldest))
     }
 
     /// Returns the changes of one readable revision.
@@ -277,15 +313,15 @@ impl History {
     /// Returns a key's last change before `revision`, unless that state is compacted.
     pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<&Arc<Change>> {
         let before = Revision(revision.0 - 1);
-        if before < self.trimmed {
+        if before < self.oldest {
             return None;
         }
         self.keys.get(key)?.change_at(before)
     }
 
-    /// Returns the entries after `key` in the state at the oldest readable revision.
-    pub(crate) fn base_after(&self, key: &[u8]) -> impl Iterator<Item = &KeyValue> {
-        self.keys.entries((Bound::Excluded(key), Bound::Unbounded), self.trimmed)
+    /// Returns the entries after `key` in the state at a revision.
+    pub(crate) fn base_after(&self, key: &[u8], at: Revision) -> impl Iterator<Item = &KeyValue> {
+        self.keys.entries((Bound::Excluded(key), Bound::Unbounded), at)
     }
 
     /// Restores one entry of the state at the oldest readable revision.

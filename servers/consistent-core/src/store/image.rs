@@ -8,6 +8,10 @@
 //!        · one Attribute per attribute (level 1) · End
 //! ```
 //!
+//! From a restore to the next compaction, the history below the floor comes first: its own Head,
+//! Entry and Change records, each after the bytes [`BELOW_FLOOR`]. Up to 0.1.9, a reader takes such a
+//! record for an empty Head and ignores the rest, so it gets the same store without that history.
+//!
 //! # Invariants
 //!
 //! - Equal states produce equal bytes, however much compacted history has been freed.
@@ -24,6 +28,8 @@ use crate::store::history::History;
 use crate::store::leases::{Generation, Leases};
 
 const MAGIC: [u8; 8] = *b"CCIMAGE\x02";
+/// The encoding of a Head with two zeros.
+const BELOW_FLOOR: [u8; 3] = [0; 3];
 const LENGTH_LEN: usize = 4;
 /// Target size of one chunk of the image.
 const PIECE_BYTES: usize = 128 << 10;
@@ -62,35 +68,43 @@ enum Position {
 pub(crate) struct Writer {
     store: Store,
     place: Position,
+    /// The revision of the last Head and its entries.
+    base: Revision,
 }
 
 impl Writer {
     pub(crate) fn new(store: &Store) -> Self {
-        Self { store: store.clone(), place: Position::Head }
+        Self { store: store.clone(), place: Position::Head, base: store.oldest() }
     }
 
     /// Returns the length of the whole image, without copying any value.
     pub(crate) fn image_len(store: &Store) -> io::Result<u64> {
         let mut len = Ok(MAGIC.len());
-        Self::new(store).visit(|record| {
+        Self::new(store).visit(|mark, record| {
             let size = postcard::serialized_size(&record);
-            len = size.and_then(|size| Ok(len.clone()? + LENGTH_LEN + size));
+            len = size.and_then(|size| Ok(len.clone()? + LENGTH_LEN + mark.len() + size));
             len.is_err()
         });
         len.map(|len| len as u64).map_err(io::Error::other)
     }
 
-    /// Passes the next records to `take`, until it returns true or the image ends.
-    fn visit(&mut self, mut take: impl FnMut(Record<&KeyValue, &Change>) -> bool) {
+    /// Passes the next records to `write`, each with the bytes that precede it, until that returns
+    /// true or the image ends.
+    fn visit(&mut self, mut write: impl FnMut(&[u8], Record<&KeyValue, &Change>) -> bool) {
         let history = &self.store.history;
         let mut is_done = false;
         while !is_done {
+            let base = self.base;
+            let is_below_floor = base < history.trimmed();
+            let mark: &[u8] = if is_below_floor { &BELOW_FLOOR } else { &[] };
+            let mut take = |record: Record<&KeyValue, &Change>| write(mark, record);
+
             (is_done, self.place) = match &self.place {
                 Position::Head => {
-                    let trimmed = history.trimmed();
                     let newest = self.store.leases.newest();
-                    (take(Record::Head { trimmed, newest }), Position::Lease(None))
+                    (take(Record::Head { trimmed: base, newest }), Position::Lease(None))
                 }
+                Position::Lease(_) if is_below_floor => (false, Position::Entry(Bytes::new())),
                 Position::Lease(after) => match self.store.leases.after(*after) {
                     Some((id, lease)) => {
                         let ttl = lease.ttl;
@@ -100,16 +114,22 @@ impl Writer {
                     None => (false, Position::Entry(Bytes::new())),
                 },
                 Position::Entry(after) => {
-                    match history.base_after(after).find(|entry| take(Record::Entry(entry))) {
+                    match history.base_after(after, base).find(|entry| take(Record::Entry(entry))) {
                         Some(entry) => (true, Position::Entry(entry.key.clone())),
-                        None => (false, Position::Change(history.trimmed(), 0)),
+                        None => (false, Position::Change(base, 0)),
                     }
                 }
                 Position::Change(revision, at) => {
-                    let revisions = history.changes(*revision);
+                    let revisions = history
+                        .changes(*revision)
+                        .take_while(|one| !is_below_floor || one[0].revision() < history.trimmed());
                     let mut rest = revisions.flat_map(|one| one.iter().enumerate()).skip(*at);
                     match rest.find(|(_, change)| take(Record::Change(change.as_ref()))) {
                         Some((at, change)) => (true, Position::Change(change.revision(), at + 1)),
+                        None if is_below_floor => {
+                            self.base = history.trimmed();
+                            (false, Position::Head)
+                        }
                         None => (false, Position::Attribute(0)),
                     }
                 }
@@ -136,14 +156,15 @@ impl Iterator for Writer {
     fn next(&mut self) -> Option<io::Result<Bytes>> {
         // The last record of a piece crosses the target size.
         let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
-        if matches!(self.place, Position::Head) {
+        if matches!(self.place, Position::Head) && self.base == self.store.oldest() {
             piece.put_slice(&MAGIC);
         }
 
         let mut outcome = Ok(());
-        self.visit(|record| {
+        self.visit(|mark, record| {
             let start = piece.len() + LENGTH_LEN;
             piece.put_u32_le(0);
+            piece.put_slice(mark);
             outcome = postcard::to_extend(&record, &mut piece).map(|()| {
                 let length = (piece.len() - start) as u32;
                 piece[start - LENGTH_LEN..start].copy_from_slice(&length.to_le_bytes());
@@ -163,6 +184,8 @@ pub(crate) struct Reader {
     rest: BytesMut,
     begun: bool,
     ended: bool,
+    /// Whether the records that were read last are below a floor.
+    is_below_floor: bool,
     /// The changes of the revision being read.
     changes: Vec<Change>,
     store: Store,
@@ -193,10 +216,13 @@ impl Reader {
                 return Err(invalid("a record is too long"));
             }
             let Some(record) = self.rest.get(LENGTH_LEN..LENGTH_LEN + length) else { break };
-            let record =
-                postcard::from_bytes(record).map_err(|_| invalid("a record is damaged"))?;
+            let marked = record.strip_prefix(&BELOW_FLOOR).filter(|rest| !rest.is_empty());
+            let is_below_floor = marked.is_some();
+            let record = postcard::from_bytes(marked.unwrap_or(record))
+                .map_err(|_| invalid("a record is damaged"))?;
             self.rest.advance(LENGTH_LEN + length);
             self.restore(record)?;
+            self.is_below_floor = is_below_floor;
         }
         Ok(())
     }
@@ -205,6 +231,11 @@ impl Reader {
         let Store { history, leases, attributes } = &mut self.store;
         match record {
             _ if self.ended => return Err(invalid("a record follows the end record")),
+            Record::Head { trimmed, newest } if self.is_below_floor => {
+                self.finish_revision()?;
+                self.store.history.skip_to(trimmed);
+                self.store.leases = Leases::starting_after(newest);
+            }
             Record::Head { trimmed, newest } => {
                 *history = History::starting_at(trimmed);
                 *leases = Leases::starting_after(newest);
@@ -212,7 +243,10 @@ impl Reader {
             Record::Lease { id, ttl, generation } => leases.insert(id, ttl, generation),
             Record::Entry(entry) => {
                 leases.move_key(&entry.key, LeaseId::NONE, entry.lease);
-                history.restore_entry(entry);
+                // The history below a floor has led to the entries at the floor already.
+                if history.oldest() == history.trimmed() {
+                    history.restore_entry(entry);
+                }
             }
             Record::Change(change) => {
                 if self.changes.last().is_some_and(|last| last.revision() != change.revision()) {
@@ -237,6 +271,11 @@ impl Reader {
         let Store { history, leases, .. } = &mut self.store;
         let changes = std::mem::take(&mut self.changes);
         let Some(revision) = changes.first().map(Change::revision) else { return Ok(()) };
+
+        // The gap of a restore before the last one.
+        if self.is_below_floor && revision > history.revision().next() {
+            history.skip_to(Revision(revision.0 - 1));
+        }
 
         // The `Entry` records already include the changes of the oldest revision.
         if revision > history.trimmed() {

@@ -39,21 +39,15 @@ impl Store {
         self.attributes.set(IMPORTED_AT, Some(self.revision_bytes()));
     }
 
-    /// Continues at `floor` or above, and compacts there. Clients may have seen revisions that a
-    /// restore has lost, so their watches must end and they must read again.
+    /// Continues at `floor` or above. Clients may have seen revisions that a restore has lost, so
+    /// those up to the floor count as compacted: their watches end, and they read again.
     pub(crate) fn raise_revision(&mut self, floor: Revision) {
         let revision = self.revision_bytes();
         let is_imported = self.attributes.under(IMPORTED_AT).any(|(_, at)| *at == revision);
         self.attributes.set(IMPORTED_AT, None);
-        if is_imported {
-            return;
+        if !is_imported {
+            self.history.skip_to(floor.max(self.revision().next()));
         }
-
-        let mut history = History::starting_at(floor.max(self.revision().next()));
-        for entry in self.entries() {
-            history.restore_entry(entry.clone());
-        }
-        self.history = history;
     }
 
     fn revision_bytes(&self) -> Bytes {

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - The reply and the next state depend only on the current state and the command.
-//! - A refused command changes nothing.
+//! - A refused command changes nothing that a later command could see.
 //! - A command that changes keys creates exactly one revision.
 
 pub(crate) mod attributes;
@@ -162,6 +162,8 @@ struct Branches<'a> {
     steps: Vec<Step<'a>>,
 }
 
+type RevisionCheck = fn(&History, Option<Revision>) -> Result<(), Refusal>;
+
 enum Step<'a> {
     Range(&'a Range),
     Put(&'a Put),
@@ -224,7 +226,7 @@ impl Store {
 
     /// Executes a transaction that has passed [`Txn::check`].
     fn transact(&mut self, txn: &Txn) -> Result<TxnResult, Refusal> {
-        let chosen = self.choose(txn)?;
+        let chosen = self.choose(txn, History::check_usable)?;
         match self.execute_branches(&chosen, &mut { WRITE_BYTES_MAX }) {
             Ok(done) => Ok(TxnResult { revision: self.history.finish(), ..done }),
             // The reply's size is known only after execution.
@@ -256,7 +258,7 @@ impl Store {
         mut limits: ReadLimits,
     ) -> Result<TxnResult, Refusal> {
         limits.bytes = limits.bytes.min(READ_BYTES_MAX);
-        self.read_branches(&self.choose(txn)?, &mut limits)
+        self.read_branches(&self.choose(txn, History::check_readable)?, &mut limits)
     }
 
     fn read_branches(
@@ -292,7 +294,7 @@ impl Store {
     }
 
     /// Evaluates all conditions, and refuses the transaction if a selected operation would fail.
-    fn choose<'a>(&self, txn: &'a Txn) -> Result<Branches<'a>, Refusal> {
+    fn choose<'a>(&self, txn: &'a Txn, check: RevisionCheck) -> Result<Branches<'a>, Refusal> {
         let held = txn.conditions.iter().all(|condition| {
             let mut entries = self.history.entries(&condition.span).peekable();
             if entries.peek().is_none() {
@@ -304,12 +306,10 @@ impl Store {
         let ops = if held { &txn.then } else { &txn.otherwise };
         let steps = ops.iter().map(|op| {
             Ok(match op {
-                Op::Range(range) => {
-                    self.history.check_readable(range.at).map(|()| Step::Range(range))?
-                }
+                Op::Range(range) => check(&self.history, range.at).map(|()| Step::Range(range))?,
                 Op::Put(put) => self.check_put(put).map(|()| Step::Put(put))?,
                 Op::Delete(delete) => Step::Delete(delete),
-                Op::Txn(inner) => Step::Txn(self.choose(inner)?),
+                Op::Txn(inner) => Step::Txn(self.choose(inner, check)?),
             })
         });
         Ok(Branches { held, steps: steps.collect::<Result<_, _>>()? })
@@ -376,9 +376,19 @@ impl Store {
         self.history.revision()
     }
 
-    /// Returns the oldest readable revision.
+    /// Returns the last compaction or floor. Every revision from it on is readable.
     pub(crate) fn trimmed(&self) -> Revision {
         self.history.trimmed()
+    }
+
+    /// Returns the oldest revision that is kept, which may be from before a restore.
+    pub(crate) fn oldest(&self) -> Revision {
+        self.history.oldest()
+    }
+
+    /// Returns the first readable revision from `from` on.
+    pub(crate) fn first_readable(&self, from: Revision) -> Revision {
+        self.history.first_readable(from)
     }
 
     /// Returns the number of keys, and the total size of keys and values.

@@ -362,11 +362,19 @@ fn restored(image: &[u8], piece: usize) -> Store {
     reader.finish().unwrap()
 }
 
+fn highest_compaction(lives: &[(Vec<Command>, i64)]) -> Revision {
+    let commands = lives.iter().flat_map(|(commands, _)| commands);
+    commands.fold(Revision(0), |highest, command| match command {
+        Command::Trim(before) => highest.max(*before),
+        _ => highest,
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn raised_revision_keeps_the_keys_and_leases_and_compacts_all_that_clients_saw(
+    fn raised_revision_keeps_the_keys_and_leases_and_is_a_compaction_for_commands(
         commands in vec(command(), 1..40),
         floor in 0..60_i64,
     ) {
@@ -387,6 +395,43 @@ proptest! {
         prop_assert_eq!(copy.trimmed(), copy.revision());
         prop_assert!(copy.entries().eq(before.entries()));
         prop_assert!(copy.leases().eq(before.leases()));
+    }
+
+    #[test]
+    fn restores_keep_the_history_but_not_the_revisions_that_they_skip(
+        lives in vec((vec(command(), 0..15), 0..6_i64), 1..4),
+        compaction in 0..60_i64,
+    ) {
+        let mut store = Store::default();
+        let mut digests = BTreeMap::new();
+        let mut skipped = Vec::new();
+        for (commands, gap) in &lives {
+            for command in commands {
+                let before = (store.revision(), store.digest_at(store.revision()));
+                store.execute(command);
+                if store.revision() > before.0 {
+                    digests.extend([before, (store.revision(), store.digest_at(store.revision()))]);
+                }
+            }
+            let last = store.revision().0;
+            store.raise_revision(Revision(last + gap));
+            skipped.extend((last + 1..store.revision().0).map(Revision));
+        }
+        store.execute(&Command::Trim(Revision(compaction)));
+        store.sweep();
+
+        let image = bytes_of(&store);
+        let copy = restored(&image, 7);
+        prop_assert_eq!(Writer::image_len(&store).unwrap(), image.len() as u64);
+        prop_assert_eq!(bytes_of(&copy), image);
+        prop_assert!(copy.leases().eq(store.leases()));
+        for (revision, digest) in digests {
+            let refusal = Err(Refusal::Trimmed(store.trimmed()));
+            let expected = if revision < store.oldest() { refusal } else { digest };
+            prop_assert_eq!(copy.digest_at(revision), expected, "at {:?}", revision);
+        }
+        prop_assert!(skipped.into_iter().all(|revision| copy.digest_at(revision).is_err()));
+        prop_assert!(store.oldest() <= Revision(compaction).max(highest_compaction(&lives)));
     }
 
     #[test]

@@ -33,12 +33,13 @@ fn contents(cluster: &Cluster, at: u16) -> (i64, Value) {
     (all["header"]["revision"].as_i64().unwrap(), all["kvs"].clone())
 }
 
-/// Checks a restored member's keys, and that it has compacted above `seen`. Returns its revision.
+/// Checks a restored member's keys, and that it has skipped the revisions after `seen`. Returns its revision.
 fn assert_restored(cluster: &Cluster, at: u16, seen: i64, keys: &Value) -> i64 {
     let (revision, found) = contents(cluster, at);
     assert_eq!(found, *keys);
     assert!(revision > seen + 1000, "{revision} after {seen}");
-    assert!(cluster.ctl(at, &format!("get a --rev={seen}")).unwrap_err().contains("compacted"));
+    let lost = cluster.ctl(at, &format!("get a --rev={}", seen + 1));
+    assert!(lost.unwrap_err().contains("compacted"));
     revision
 }
 
@@ -71,7 +72,10 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     assert!(cluster.restore("short").unwrap_err().contains("truncated"));
     cluster.restore("saved").unwrap();
     cluster.start_all();
-    assert_restored(&cluster, 2, revision, &keys);
+    let floor = assert_restored(&cluster, 2, revision, &keys);
+    assert_eq!(cluster.ctl(2, "get a --rev=2 --print-value-only").unwrap().trim(), "1");
+    cluster.ctl(2, &format!("compaction {floor}")).unwrap();
+    assert!(cluster.ctl(2, "get a --rev=2").unwrap_err().contains("compacted"));
     assert_revoking_deletes_its_key(&cluster, &lease);
 
     (0..3).for_each(|at| cluster.members.wipe(at));

@@ -84,18 +84,11 @@ async fn assert_serves_fixture(
     let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));
     assert_eq!(entries(&client, 0).await.unwrap(), [in_log, in_snapshot.clone()].concat());
     let last = revision(client.get("log/0").await.unwrap().header);
-    let compacted = if is_restored {
-        assert!(last > 1 << 37, "{last}");
-        LAST_REVISION
-    } else {
-        assert_eq!(last, LAST_REVISION);
-        assert_eq!(entries(&client, 15).await.unwrap(), in_snapshot);
-        let oldest =
-            [0, 1].map(|n| (format!("snapshot/{n}"), format!("value-{n}"), n + 2, n + 2, 1));
-        assert_eq!(entries(&client, 3).await.unwrap(), oldest);
-        2
-    };
-    assert_eq!(entries(&client, compacted).await.unwrap_err().code(), Code::OutOfRange);
+    assert!(if is_restored { last > 1 << 37 } else { last == LAST_REVISION }, "{last}");
+    assert_eq!(entries(&client, 15).await.unwrap(), in_snapshot);
+    let oldest = [0, 1].map(|n| (format!("snapshot/{n}"), format!("value-{n}"), n + 2, n + 2, 1));
+    assert_eq!(entries(&client, 3).await.unwrap(), oldest);
+    assert_eq!(entries(&client, 2).await.unwrap_err().code(), Code::OutOfRange);
     let held = ["log/leased", "snapshot/leased"].map(|key| (86_400, vec![key.into()]));
     assert_eq!(leases(&client).await, held);
 

@@ -53,6 +53,14 @@ pub(crate) fn floor_at(slot: Slot) -> u64 {
     if round < ROUND_FLOOR_MIN { 0 } else { round * SLOTS_PER_ROUND }
 }
 
+/// Counts the slots after `earlier` up to `later`, unless a floor lies between them: its gap is no work.
+///
+/// Only a replica without a state is below its group's floor, because every snapshot is at or above
+/// it. So the gap between two floors never shows.
+pub(crate) fn slots_between(earlier: Slot, later: Slot) -> Option<u64> {
+    (floor_at(earlier) > 0 || floor_at(later) == 0).then(|| later.distance_from(earlier))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -41,6 +41,7 @@ mod rollouts;
 mod routing;
 mod shortages;
 mod support;
+mod surveys;
 mod switches;
 mod transport_changes;
 mod transports;

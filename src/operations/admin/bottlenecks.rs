@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use paxos_core::ids::Slot;
 
+use crate::base::floor::slots_between;
 use crate::base::problem::Problem;
 use crate::runtime::status::{Published, Slowness};
 
@@ -102,7 +103,7 @@ fn overload(published: &Published, applied: Slot) -> Option<Problem> {
     Some(Problem::warning("overloaded", cause, "send less, or add capacity there"))
 }
 
-/// Describes how far a replica has come in catching up.
+/// Describes how far a replica has come in catching up. A slot's number is no count after a restore.
 pub(super) fn catch_up_progress(published: &Published, applied: Slot) -> String {
     if let Some(receiving) = &published.snapshots.receiving {
         let held = bytes(receiving.held_bytes);
@@ -110,8 +111,11 @@ pub(super) fn catch_up_progress(published: &Published, applied: Slot) -> String 
         return format!("it has received {held} of {total} of a snapshot from {}", receiving.from);
     }
 
-    let known = published.progress.known_committed.max(applied);
-    format!("it has applied {} of {} slots", applied.number(), known.number())
+    let reached = if applied == Slot::ZERO { "nothing".to_owned() } else { applied.to_string() };
+    match slots_between(applied, published.progress.known_committed) {
+        Some(left) => format!("it has applied {reached}, with {left} slots left"),
+        None => format!("it has applied {reached}, and is copying the state"),
+    }
 }
 
 /// Rounds a time to the precision of its measurement.

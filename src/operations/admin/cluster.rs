@@ -49,6 +49,33 @@ pub struct ClusterReport {
     pub events: Vec<ClusterEvent>,
 }
 
+impl ClusterReport {
+    /// Returns the report of a node that has no replica.
+    pub(crate) fn waiting(health: &HealthReport) -> Self {
+        let (state, summary) = match health.problems.first().filter(|_| health.live) {
+            Some(problem) => (ClusterState::Waiting, problem.to_string()),
+            None => (ClusterState::Unavailable, "this node has stopped".to_owned()),
+        };
+
+        Self {
+            cluster: None,
+            replica: None,
+            state,
+            summary,
+            leader: None,
+            tolerates: None,
+            members: Vec::new(),
+            groups: 0,
+            troubled_groups: Vec::new(),
+            backups: None,
+            history: Vec::new(),
+            name: None,
+            is_uncertain: false,
+            events: Vec::new(),
+        }
+    }
+}
+
 /// An election or a change of members that a running member has seen.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -71,7 +98,7 @@ pub enum ClusterState {
     Healthy,
     /// Some group has no leader, no quorum, or no replica that answers.
     Unavailable,
-    /// The reporting node is not a member yet.
+    /// The reporting node is not a member yet, or is opening its data.
     Waiting,
     /// The cluster serves, but a member, a link or a replica is missing.
     #[serde(other)]
@@ -103,8 +130,18 @@ pub struct SurveyedMember {
     /// The round trip from the reporting node, in microseconds.
     pub round_trip_us: Option<u64>,
     /// The slots of group 0 that are committed elsewhere and not applied there. Without a report,
-    /// it is based on the member's last heartbeat.
+    /// it is based on the member's last heartbeat. `None` with `awaits_copy`.
     pub behind: Option<u64>,
+    /// Whether it has yet to copy the state of a restored or recovered cluster, which no count of
+    /// slots describes.
+    #[serde(default)]
+    pub awaits_copy: bool,
+    /// Whether it did not answer because the node at its address has yet to start its replica.
+    #[serde(default)]
+    pub is_starting: bool,
+    /// The member that takes its place once that has caught up.
+    #[serde(default, with = "plain")]
+    pub replaced_by: Option<ReplicaId>,
     /// The highest level that its release supports.
     pub known: Option<LevelReport>,
     /// Its own report.
@@ -125,6 +162,9 @@ pub struct LinkReport {
     pub to: ReplicaId,
     /// Whether heartbeats flow in both directions.
     pub works: bool,
+    /// Whether it does not work because its ends have not had the time to make it, as after a start.
+    #[serde(default)]
+    pub is_pending: bool,
     /// The round trip in microseconds, once it is measured.
     pub round_trip_us: Option<u64>,
 }

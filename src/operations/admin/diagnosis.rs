@@ -2,8 +2,8 @@
 //!
 //! It sends nothing and waits for nothing, so it works on a stuck replica and wakes no idle one.
 
-use paxos_core::ids::{Epoch, ReplicaId, Time};
-use paxos_core::membership::Membership;
+use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
+use paxos_core::membership::{Member, Membership};
 use paxos_core::port::DiskSpace;
 
 use crate::base::problem::Problem;
@@ -24,6 +24,7 @@ pub(crate) enum LeaderContact {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Diagnosis {
     /// The reported problems, then the derived ones. The other fields are not repeated here.
     pub(crate) problems: Vec<Problem>,
@@ -36,6 +37,8 @@ pub(crate) struct Diagnosis {
     pub(crate) is_stopped: bool,
     /// The hosts of the other members that are unreachable or behind.
     pub(crate) missing: Vec<ReplicaId>,
+    /// Whether each of those runs, or is being replaced by a member that does.
+    pub(crate) are_missing_on_their_way: bool,
     pub(crate) need: Need,
     /// The epoch of the newest membership that a replica without a leader knows, and its voters' hosts.
     #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only hosts have a catalog"))]
@@ -86,7 +89,8 @@ impl Diagnosis {
                 .memberships
                 .iter()
                 .map(|(_, known)| Need::of(own, known, is_live, network));
-            let members = published.membership.members();
+            let mut members = published.membership.members();
+            let is_missing = |member: &&Member| member.id != own && !is_live(member.id);
             let newest =
                 published.memberships.last().filter(|_| leader != LeaderContact::Connected);
             let is_heard = |id| id == own || progress.heard_peers.contains(&id);
@@ -104,10 +108,10 @@ impl Diagnosis {
                 catch_up_progress: (!is_current)
                     .then(|| bottlenecks::catch_up_progress(published, shared.applied())),
                 is_stopped: false,
-                missing: members
-                    .filter(|member| member.id != own && !is_live(member.id))
-                    .map(host_of)
-                    .collect(),
+                missing: published.membership.members().filter(is_missing).map(host_of).collect(),
+                are_missing_on_their_way: members.all(|member| {
+                    !is_missing(&member) || is_on_its_way(member.id, published, network)
+                }),
                 need: needs.max().unwrap_or(Need::Spare),
                 last_voters: newest.map(|(_, membership)| {
                     (membership.epoch(), membership.voters().iter().map(host_of).collect())
@@ -129,6 +133,7 @@ impl Diagnosis {
             catch_up_progress: None,
             is_stopped: true,
             missing: Vec::new(),
+            are_missing_on_their_way: false,
             need: Need::Spare,
             last_voters: None,
         }
@@ -138,6 +143,21 @@ impl Diagnosis {
 /// Returns whether the voters that count can both elect a leader and commit.
 pub(crate) fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
     is_quorum(membership.quorums(), membership.voters_where(counts))
+}
+
+/// Returns whether a member that is missed runs, or is being replaced by one that does.
+fn is_on_its_way(member: ReplicaId, published: &Published, network: &Network) -> bool {
+    let status = &published.status;
+    let is_linked = |id| id == status.replica || status.connected_peers.contains(&id);
+    // A joiner links only to the members that it knows, and learns of later ones as it catches up.
+    let reaches_leader =
+        |id| status.leader.is_some_and(|of| network.links.works(id, of.leader()) == Some(true));
+
+    is_linked(member)
+        || published.membership.joining().iter().any(|joining| {
+            (joining.id == member || joining.replaces == Some(member))
+                && (is_linked(joining.id) || reaches_leader(joining.id))
+        })
 }
 
 fn memory_problem(usage: &MemoryUsage) -> Option<Problem> {
@@ -189,7 +209,10 @@ fn delay(
 ) -> Option<Problem> {
     let applied = shared.applied();
     let progress = &published.progress;
-    if shared.call_started().is_some_and(&is_overdue) {
+    // A first copy of the state is one long call, and a restart would only begin it again.
+    let is_copying = applied == Slot::ZERO
+        && (published.snapshots.receiving.is_some() || published.status.trimmed > applied);
+    if !is_copying && shared.call_started().is_some_and(&is_overdue) {
         Some(Problem::unready(
             "apply_stuck",
             format!("a call of the state machine after {applied} has exceeded `request_timeout`"),

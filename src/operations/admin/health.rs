@@ -67,8 +67,12 @@ impl HealthReport {
 
         if !diagnosis.missing.is_empty() {
             let missing: Vec<_> = diagnosis.missing.iter().map(ToString::to_string).collect();
-            let remedy = if diagnosis.leader == LeaderContact::Connected {
-                "start each or repair its link. If it is gone for good, replace or remove it"
+            let remedy = if diagnosis.are_missing_on_their_way {
+                "keep all members running: these are catching up, or being replaced. If it lasts, see \
+                 `paxosctl health --cluster`"
+            } else if diagnosis.leader == LeaderContact::Connected {
+                "unless it is restarting, start each or repair its link. If it is gone for good, \
+                 replace or remove it"
             } else {
                 "start each or repair its link. No member can be replaced without a leader"
             };
@@ -159,6 +163,6 @@ fn catching_up(progress: Option<&str>) -> Problem {
     Problem::unready(
         "catching_up",
         format!("this node is fetching or replaying the log: {progress}"),
-        "keep the other members running. If the figure does not grow, check this node's links",
+        "keep the other members running. If it makes no progress, check this node's links",
     )
 }

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use crate::base::problem::{Problem, Problems};
 use crate::base::task::SpawnBoxed as _;
+use crate::operations::admin::cluster::ClusterReport;
 use crate::operations::admin::handler::{Handler, Target};
 use crate::operations::admin::health::HealthReport;
 use crate::operations::admin::probes::Probes;
@@ -26,18 +27,29 @@ const ORDINARY_START: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Opening {
+    has_console: bool,
     sources: Sources,
     problems: Problems,
 }
 
 impl Probes {
     /// Awaits `opening`. If that takes over 2 s, answers on `listener` that the process is live but
-    /// not ready.
+    /// not ready. The console says the same, and its page shows the cluster once the node serves it.
     ///
     /// Without an answer, a supervisor would end a long restore or index build. The listener is back
     /// in its place afterwards, for [`Probes::serve`]. Cancelling this call closes it. It needs a tokio runtime.
     pub async fn while_opening<T>(
         listener: &mut Option<TcpListener>,
+        opening: impl Future<Output = T>,
+    ) -> T {
+        Self::while_opening_with(listener, true, opening).await
+    }
+
+    /// Like [`Probes::while_opening`], for a program that knows the setting `console`.
+    #[doc(hidden)]
+    pub async fn while_opening_with<T>(
+        listener: &mut Option<TcpListener>,
+        has_console: bool,
         opening: impl Future<Output = T>,
     ) -> T {
         let shared = listener.take().map(Arc::new);
@@ -46,7 +58,9 @@ impl Probes {
             // A task of its own answers even while `opening` blocks this one.
             serving.spawn_boxed(async move {
                 sleep(ORDINARY_START).await;
-                Self(Arc::new(Opening::default())).accept(shared, None).await
+                Self(Arc::new(Opening { has_console, ..Opening::default() }))
+                    .accept(shared, None)
+                    .await
             });
         }
 
@@ -86,6 +100,14 @@ impl Target for Opening {
         &self.problems
     }
 
+    fn survey(self: Arc<Self>) -> BoxFuture<'static, Option<ClusterReport>> {
+        ready(Some(ClusterReport::waiting(&self.health_report()))).boxed()
+    }
+
+    fn has_console(&self) -> bool {
+        self.has_console
+    }
+
     fn run_long(self: Arc<Self>, _: Request, _: Progress) -> BoxFuture<'static, Answer> {
         ready(Answer::Error(fault())).boxed()
     }
@@ -94,6 +116,7 @@ impl Target for Opening {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a failure fails the test")]
 mod tests {
+    use futures::future::join_all;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
 
@@ -112,12 +135,15 @@ mod tests {
         };
 
         let mut listener = Some(listener);
-        let opening = async { [get("/readyz").await, get("/livez").await, get("/metrics").await] };
-        let [ready, live, metrics] = Probes::while_opening(&mut listener, opening).await;
+        let opening = join_all(["/readyz", "/livez", "/metrics", "/", "/console.json"].map(get));
+        let pages = Probes::while_opening(&mut listener, opening).await;
+        let [ready, live, metrics, page, survey] = &pages[..] else { unreachable!() };
 
         assert!(ready.contains(" 503 ") && ready.contains(CAUSE), "{ready}");
         assert!(live.contains(" 200 "), "{live}");
         assert!(metrics.contains("\npaxos_ready 0\n"), "{metrics}");
+        assert!(page.contains(" 200 ") && page.contains("console.js"), "{page}");
+        assert!(survey.contains(r#""state":"waiting""#) && survey.contains(CAUSE), "{survey}");
         assert_eq!(listener.unwrap().local_addr().unwrap(), address);
     }
 }

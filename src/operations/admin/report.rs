@@ -17,6 +17,7 @@ use paxos_core::text::format_pin;
 use paxos_core::value::Level;
 use serde::{Deserialize, Serialize};
 
+use crate::base::floor::slots_between;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::admin::plain;
 use crate::operations::backup::BackupInfo;
@@ -326,8 +327,12 @@ pub struct JoiningReport {
     #[serde(with = "plain")]
     pub replaces: Option<ReplicaId>,
     /// How many slots its durable log trails the reporting node's committed prefix, as last
-    /// reported.
+    /// reported. With `awaits_copy` it is 1, for the copy.
     pub behind: u64,
+    /// Whether it has yet to copy the state of a restored or recovered group, which no count of
+    /// slots describes.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub awaits_copy: bool,
 }
 
 /// The result of a membership change. The new membership is in effect, and no earlier one is
@@ -464,6 +469,12 @@ impl ExportReport {
 }
 
 impl StatusReport {
+    /// Counts the slots up to `committed` that the node has not applied. Returns `None` if it has
+    /// yet to copy the state of a restored or recovered group, whose slots continue after a gap.
+    pub fn slots_behind(&self, committed: Slot) -> Option<u64> {
+        slots_between(self.applied, committed)
+    }
+
     pub(crate) fn of(
         identity: NodeIdentity,
         node: &NodeStatus,
@@ -545,10 +556,14 @@ impl MembersReport {
         memberships: &[(Option<Slot>, Arc<Membership>)],
     ) -> Self {
         let committed = node.replica.committed;
-        let joining = node.replica.joining.iter().map(|joining| JoiningReport {
-            id: joining.id,
-            replaces: joining.replaces,
-            behind: committed.distance_from(joining.held),
+        let joining = node.replica.joining.iter().map(|joining| {
+            let behind = slots_between(joining.held, committed);
+            JoiningReport {
+                id: joining.id,
+                replaces: joining.replaces,
+                behind: behind.unwrap_or(1),
+                awaits_copy: behind.is_none(),
+            }
         });
 
         let governs = memberships.iter().map(|(from, membership)| GovernsReport {

@@ -10,6 +10,7 @@ use paxos_core::value::{CommandKind, Value};
 use paxos_env::fs;
 use paxos_storage::inspect::Inspection;
 
+use crate::base::floor::slots_between;
 use crate::equal_states::migration_step;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::state_files::replica_dir;
@@ -44,13 +45,14 @@ pub(crate) fn has_commands(value: &Value) -> bool {
         || kinds.any(|kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. }))
 }
 
-/// Counts the slots after `applied` that have commands, or that the log no longer holds.
+/// Counts the slots after `applied` that have commands, or that the log no longer holds. All those
+/// up to a floor count as one.
 pub(crate) fn slots_after(log: &mut Inspection, applied: Slot) -> Result<u64, StorageError> {
     let group = log.format().group;
-    let Some((_, through)) = log.slots() else { return Ok(0) };
+    let Some((first, through)) = log.slots() else { return Ok(0) };
 
-    let mut count = 0;
-    let mut from = applied.next();
+    let mut count = slots_between(applied.next(), first).unwrap_or(1);
+    let mut from = applied.next().max(first);
     while from <= through {
         let loaded = log.load(LoadRange { group, from, through, bytes_max: LOAD_BYTES_MAX })?;
         count += loaded.values.iter().filter(|value| has_commands(value)).count() as u64;

@@ -97,7 +97,7 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let under_replicated = Problem::warning(
         "groups_under_replicated",
         "a voter is down, stopped or behind",
-        "start or replace its host before you stop another voter",
+        "stop no other voter until it is back. If its host is down, start or replace that",
     );
     let counted =
         [(unavailable_problem(), survey.unavailable), (under_replicated, survey.under_replicated)];

@@ -12,6 +12,7 @@ use crate::operations::admin::StatusReport;
 use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::{calls, exchange};
+use crate::service::error::OperationError;
 use crate::service::protocol::message::{Request, Response, decode};
 use crate::service::survey::picture::{Route, route};
 use crate::service::survey::reports::Reply;
@@ -53,10 +54,14 @@ impl Surveyor {
                 let StatusReport { replica, cluster, .. } = report.node.status;
                 Reply::Silence(format!("{replica} of cluster {cluster} has its address"))
             }
+            // Dials to one address share their failure, so either timeout may come first.
+            Err(reason) if route == Route::Dial && reason.starts_with("no answer") => {
+                Reply::Silence("nothing answers at its address".to_owned())
+            }
             Ok(reply) => reply,
             Err(reason) => Reply::Silence(reason),
         };
-        let round_trip = round_trip.filter(|_| !matches!(reply, Reply::Silence(_)));
+        let round_trip = round_trip.filter(|_| matches!(reply, Reply::Report(_)));
         (reply, round_trip)
     }
 
@@ -78,6 +83,7 @@ impl Surveyor {
 
         match response.map_err(|error| error.to_string())? {
             Response::Report(report) => Ok(Reply::Report(report)),
+            Response::Failed(OperationError::Unavailable(reason)) => Ok(Reply::Starting(reason)),
             Response::Failed(error) => Err(error.to_string()),
             other @ (Response::Description(_)
             | Response::Accepted

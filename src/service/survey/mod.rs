@@ -26,6 +26,7 @@ use paxos_env::fs;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::base::blocking::spawn_blocking;
+use crate::base::floor::slots_between;
 use crate::operations::admin::{Activity, ClusterEvent, ClusterReport, NodeReport, SurveyedMember};
 use crate::service::backups::Backups;
 use crate::service::groups::any_replica::AnyReplica;
@@ -196,7 +197,7 @@ impl Surveyor {
         let (Some(node), Some(groups), Some(own)) =
             (self.state.node(), self.state.groups.get(), self.own_report())
         else {
-            return ClusterReport { name, ..reports::waiting(&self.state.report()) };
+            return ClusterReport { name, ..ClusterReport::waiting(&self.state.report()) };
         };
         let membership = node.membership();
         let mut members: Vec<_> = membership.members().collect();
@@ -207,7 +208,7 @@ impl Surveyor {
         let replies = join_all(asked).await;
         let reports = replies.iter().filter_map(|(reply, _)| match reply {
             Reply::Report(report) => Some(&**report),
-            Reply::Silence(_) => None,
+            Reply::Starting(_) | Reply::Silence(_) => None,
         });
         let reports: Vec<_> = reports.collect();
         let (history, events) = self.recent_past(run_of(node), &reports);
@@ -226,7 +227,7 @@ impl Surveyor {
                 .min_by_key(|backups| backups.age.unwrap_or(Duration::MAX)),
             history,
             events,
-            ..reports::waiting(&own.node.health)
+            ..ClusterReport::waiting(&own.node.health)
         };
 
         let links = reports::add_links(&mut cluster.members, &reports, &switch.links());
@@ -283,9 +284,16 @@ fn surveyed(
         )
     });
 
-    let own_report = if let Reply::Report(report) = reply { Some(report) } else { None };
+    let joining = membership.joining().iter().find(|joining| joining.replaces == Some(id));
+    let replaced_by = joining.map(|joining| joining.id);
+    let (own_report, silence) = match (reply, replaced_by) {
+        (Reply::Report(report), _) => (Some(report), None),
+        (_, Some(successor)) => (None, Some(format!("{successor} is taking its place"))),
+        (Reply::Starting(reason) | Reply::Silence(reason), None) => (None, Some(reason.clone())),
+    };
     let report = own_report.map(|report| &report.node);
     let applied = report.map(|report| report.status.applied).or(prefix);
+    let behind = applied.and_then(|applied| slots_between(applied, committed));
 
     SurveyedMember {
         id,
@@ -294,9 +302,12 @@ fn surveyed(
         is_voting: false,
         is_connected,
         is_earlier_release: false,
-        silence: if let Reply::Silence(reason) = reply { Some(reason.clone()) } else { None },
+        silence,
         round_trip_us: round_trip.map(|time| time.as_micros() as u64),
-        behind: applied.map(|applied| committed.max(applied).distance_from(applied)),
+        behind,
+        awaits_copy: applied.is_some() && behind.is_none(),
+        is_starting: matches!(reply, Reply::Starting(_)),
+        replaced_by,
         known: report.map(|report| report.status.known).or(level.map(Into::into)),
         report: own_report.map(|report| Box::new(report.declared_node())),
         links: Vec::new(),

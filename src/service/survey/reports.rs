@@ -1,5 +1,6 @@
 //! Draws the facts for a verdict from the members' reports, without I/O.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use paxos_core::ids::{ReplicaId, Slot};
@@ -8,12 +9,12 @@ use paxos_core::output::Role;
 use crate::base::links::Links;
 use crate::base::problem::Problem;
 use crate::operations::admin::{
-    ClusterReport, ClusterState, HealthReport, LinkReport, SurveyedMember, TroubledGroup,
+    ClusterReport, HealthReport, LinkReport, SurveyedMember, TroubledGroup,
 };
 use crate::service::groups::{GROUPS_UNAVAILABLE, SLOW_TO_APPLY};
 use crate::service::protocol::own_report::{OwnReport, TROUBLED_GROUPS_MAX};
 use crate::service::survey::tolerance::Tolerance;
-use crate::service::survey::verdict::{Facts, OtherGroups};
+use crate::service::survey::verdict::{Facts, OtherGroups, Transitions};
 use crate::service::survey::{events, picture};
 
 /// The problems with which a quorum cannot rely on a member.
@@ -25,34 +26,17 @@ const DISK_PROBLEMS: [&str; 2] = ["disk_full", "disk_stalled"];
 const LAGGING_PROBLEMS: [&str; 4] =
     ["group_no_leader", "replicas_blocked", "state_damaged", "state_incomplete"];
 
+/// The time for a first link after a start or a join: a pause between dials, a lookup and a handshake.
+const FIRST_LINK_TIME: Duration = Duration::from_secs(10);
+/// The members' reports are made at different moments, so a link may be lost in one because its other
+/// end has stopped or restarted since it wrote its own.
+const REPORT_SPREAD: Duration = Duration::from_secs(2);
+
 pub(super) enum Reply {
     Report(Box<OwnReport>),
+    /// The node at its address has yet to start its replica.
+    Starting(String),
     Silence(String),
-}
-
-/// Returns the report of a node that has no replica.
-pub(super) fn waiting(health: &HealthReport) -> ClusterReport {
-    let (state, summary) = match health.problems.first().filter(|_| health.live) {
-        Some(problem) => (ClusterState::Waiting, problem.to_string()),
-        None => (ClusterState::Unavailable, "this node has stopped".to_owned()),
-    };
-
-    ClusterReport {
-        cluster: None,
-        replica: None,
-        state,
-        summary,
-        leader: None,
-        tolerates: None,
-        members: Vec::new(),
-        groups: 0,
-        troubled_groups: Vec::new(),
-        backups: None,
-        history: Vec::new(),
-        name: None,
-        is_uncertain: false,
-        events: Vec::new(),
-    }
 }
 
 /// Returns whether a host counts toward a quorum. A problem of single groups leaves its other votes intact.
@@ -135,7 +119,9 @@ pub(super) fn add_links(
         let id = member.id;
         let known = all.iter().copied().filter(|to| *to != id).filter_map(|to| {
             let round_trip_us = heard.round_trip(id, to).map(|time| time.as_micros() as u64);
-            Some(LinkReport { to, works: links.works(id, to)?, round_trip_us })
+            let works = links.works(id, to)?;
+            let is_pending = !works && is_pending(reports, id, to);
+            Some(LinkReport { to, works, is_pending, round_trip_us })
         });
         member.links = known.collect();
 
@@ -146,6 +132,19 @@ pub(super) fn add_links(
         }
     }
     links
+}
+
+/// Returns whether two members have answered, and one of them has not missed the other for long.
+fn is_pending(reports: &[&OwnReport], one: ReplicaId, other: ReplicaId) -> bool {
+    let is_early = |own, peer| {
+        let report = reports.iter().find(|report| report.node.status.replica == own)?;
+        // A joiner misses only the members that it knows, and learns of later ones as it catches up.
+        let absence = report.absences.iter().find(|(absent, _)| *absent == peer);
+        Some(absence.is_none_or(|(_, absence)| {
+            absence.duration < if absence.is_lower_bound { FIRST_LINK_TIME } else { REPORT_SPREAD }
+        }))
+    };
+    is_early(one, other).zip(is_early(other, one)).is_some_and(|(one, other)| one || other)
 }
 
 /// Fills in the leader, the troubled groups and the verdict.
@@ -183,6 +182,7 @@ pub(super) fn conclude(
         unready: select(members, |member| member.silence.is_none() && !member.is_ready()),
         voting: select(members, |member| member.is_voting),
         silent: select(members, |member| member.silence.is_some()),
+        transitions: Transitions::of(members),
         has_leader: cluster.leader.is_some(),
         has_warnings: reports.iter().any(|report| !report.node.health.problems.is_empty()),
         tolerance,

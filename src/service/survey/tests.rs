@@ -13,7 +13,7 @@ use paxos_core::value::Command;
 
 use super::picture::{self, ANSWER_TIMEOUT, Route};
 use super::tolerance::Tolerance;
-use super::verdict::{Facts, OtherGroups};
+use super::verdict::{Facts, OtherGroups, Transitions};
 use crate::base::links::{Link, LinkTime, Links};
 use crate::operations::admin::{ClusterState, Need, Network};
 
@@ -175,6 +175,7 @@ fn check_survey(oracle: &Oracle, pattern: Pattern, heard: &Links, answered: &[Re
             unready,
             voting: Vec::new(),
             silent: silent.clone(),
+            transitions: Transitions::default(),
             has_leader: leader.is_some_and(|leader| answered.contains(leader)),
             has_warnings: false,
             tolerance,

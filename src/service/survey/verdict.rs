@@ -3,7 +3,7 @@
 use paxos_core::ids::ReplicaId;
 
 use crate::base::links::Links;
-use crate::operations::admin::ClusterState;
+use crate::operations::admin::{ClusterState, SurveyedMember};
 use crate::service::survey::picture::cut_from;
 use crate::service::survey::tolerance::Tolerance;
 
@@ -21,6 +21,31 @@ pub(super) enum OtherGroups {
     Unavailable,
 }
 
+/// What is missing only because a start or a change of members is in progress.
+#[derive(Default)]
+pub(super) struct Transitions {
+    starting: Vec<ReplicaId>,
+    /// The silent members that are being replaced, each with its successor.
+    replaced: Vec<(ReplicaId, ReplicaId)>,
+    /// The pending links, in both directions.
+    links: Vec<(ReplicaId, ReplicaId)>,
+}
+
+impl Transitions {
+    pub(super) fn of(members: &[SurveyedMember]) -> Self {
+        let mut found = Self::default();
+        for member in members {
+            match member.replaced_by.filter(|_| member.silence.is_some()) {
+                Some(successor) => found.replaced.push((member.id, successor)),
+                None => found.starting.extend(member.is_starting.then_some(member.id)),
+            }
+            let pending = member.links.iter().filter(|link| link.is_pending);
+            found.links.extend(pending.map(|link| (member.id, link.to)));
+        }
+        found
+    }
+}
+
 pub(super) struct Facts<'a> {
     pub(super) links: &'a Links,
     /// Each member is in one of these three lists.
@@ -29,6 +54,7 @@ pub(super) struct Facts<'a> {
     pub(super) silent: Vec<ReplicaId>,
     /// The members whose votes count, whether or not they are ready.
     pub(super) voting: Vec<ReplicaId>,
+    pub(super) transitions: Transitions,
     pub(super) has_leader: bool,
     pub(super) has_warnings: bool,
     pub(super) tolerance: Tolerance,
@@ -49,8 +75,8 @@ impl Facts<'_> {
     /// Returns the state and its reason.
     pub(super) fn judge(&self) -> (ClusterState, String) {
         let mut findings = Vec::from_iter(self.outage().map(str::to_owned));
-        findings.extend(names(&self.silent).map(|names| format!("no answer from {names}")));
-        findings.extend(self.broken_links());
+        findings.extend(self.silences());
+        findings.extend(self.missing_links());
         let (voting, others): (Vec<_>, Vec<_>) =
             self.unready.iter().copied().partition(|id| self.voting.contains(id));
         findings.extend(names(&voting).map(|names| format!("voting, but not ready: {names}")));
@@ -89,21 +115,39 @@ impl Facts<'_> {
         })
     }
 
-    /// Names the broken links between members that have answered.
-    fn broken_links(&self) -> Option<String> {
+    fn silences(&self) -> Vec<String> {
+        let Transitions { starting, replaced, .. } = &self.transitions;
+        let mut silent = self.silent.clone();
+        silent.retain(|id| !starting.contains(id) && !replaced.iter().any(|(old, _)| old == id));
+
+        let mut findings = Vec::from_iter(names(&silent).map(|of| format!("no answer from {of}")));
+        findings.extend(replaced.iter().map(|(old, new)| format!("{new} is replacing {old}")));
+        findings.extend(names(starting).map(|names| format!("starting: {names}")));
+        findings
+    }
+
+    /// Names the broken and the pending links between members that have answered.
+    fn missing_links(&self) -> Vec<String> {
         let mut answered = [&self.ready[..], &self.unready].concat();
         answered.sort_unstable();
 
-        let mut pairs = Vec::new();
+        let mut broken = Vec::new();
+        let mut pending = Vec::new();
         for (index, one) in answered.iter().enumerate() {
-            let others = cut_from(self.links, *one, &answered[index..]).into_iter();
-            pairs.extend(others.map(|other| format!("{} and {}", one.number(), other.number())));
+            for other in cut_from(self.links, *one, &answered[index..]) {
+                let is_pending = self.transitions.links.contains(&(*one, other));
+                let pairs = if is_pending { &mut pending } else { &mut broken };
+                pairs.push(format!("{} and {}", one.number(), other.number()));
+            }
         }
-        match pairs.len() {
+
+        let describe = |pairs: &[String], named: &str, counted: &str| match pairs.len() {
             0 => None,
-            1..=NAMED_LINKS_MAX => Some(format!("no link between replicas {}", pairs.join(", "))),
-            count => Some(format!("{count} links are broken")),
-        }
+            1..=NAMED_LINKS_MAX => Some(format!("{named} replicas {}", pairs.join(", "))),
+            count => Some(format!("{count} links are {counted}")),
+        };
+        let broken = describe(&broken, "no link between", "broken");
+        broken.into_iter().chain(describe(&pending, "connecting:", "being made")).collect()
     }
 
     fn all_ready(&self) -> String {

@@ -15,7 +15,7 @@ use crate::args::ManyNodes;
 use crate::ask::{self, RequestError};
 use crate::links::link_notes;
 use crate::outcome::{Failure, print_line};
-use crate::status::{disconnected_alarm, format_duration, grouped_notes, node_notes};
+use crate::status::{COPYING, disconnected_alarm, format_duration, grouped_notes, node_notes};
 use crate::{health, nodes};
 
 pub(crate) fn is_implied(target: &ManyNodes) -> bool {
@@ -83,7 +83,23 @@ fn print_health(member: &SurveyedMember) {
 
     let since = absence(member).map_or_default(|time| format!(", {time}"));
     let reason = member.silence.as_deref().unwrap_or_default();
-    print_line(format_args!("no answer: {id} at {address}{since}\n  {reason}"));
+    print_line(format_args!("{}: {id} at {address}{since}\n  {reason}", silent_state(member)));
+}
+
+fn silent_state(member: &SurveyedMember) -> &'static str {
+    match member.replaced_by {
+        Some(_) => "being replaced",
+        None if member.is_starting => "starting",
+        None => "no answer",
+    }
+}
+
+/// Returns whether a member starts, joins, leaves or makes its links, and so lacks some for now.
+fn is_in_transition(member: &SurveyedMember) -> bool {
+    member.is_starting
+        || member.awaits_copy
+        || member.replaced_by.is_some()
+        || member.links.iter().any(|link| link.is_pending)
 }
 
 fn verdict(report: &ClusterReport) -> String {
@@ -142,13 +158,14 @@ pub(crate) fn print_status(report: &ClusterReport) {
 fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 12] {
     let report = member.report.as_deref();
     let role = match report {
-        _ if member.silence.is_some() => "no answer".to_owned(),
+        _ if member.silence.is_some() => silent_state(member).to_owned(),
         Some(report) if report.status.stopped.is_some() => "stopped".to_owned(),
         Some(report) => report.status.role.to_string(),
         None if cluster.leader == Some(member.id) => "leader".to_owned(),
         None if member.is_voter => "follower".to_owned(),
         None => "observer".to_owned(),
     };
+    let is_copying = member.awaits_copy && report.is_some();
     let problems = report.map(|report| {
         let names: Vec<_> = report.health.problems.iter().map(|problem| &*problem.name).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(",") }
@@ -161,7 +178,10 @@ fn row(member: &SurveyedMember, cluster: &ClusterReport) -> [Option<String>; 12]
         version(member).map(str::to_owned),
         report.and_then(|report| report.status.build.clone()),
         member.known.map(|known| known.machine.to_string()),
-        member.behind.map(|slots| slots.to_string()),
+        member
+            .behind
+            .map(|slots| slots.to_string())
+            .or_else(|| is_copying.then(|| COPYING.to_owned())),
         member.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100)),
         report.map(disk),
         report.and_then(|report| report.memory_bytes).map(format_bytes),
@@ -222,12 +242,16 @@ fn notes(report: &ClusterReport) -> Vec<String> {
     }
 
     for member in &report.members {
+        let is_pending = |peer| member.links.iter().any(|link| link.to == peer && link.is_pending);
         match &member.silence {
+            // The verdict names it.
+            Some(_) if member.is_starting || member.replaced_by.is_some() => {}
             Some(reason) => notes.push(format!("! {} does not answer: {reason}", member.id)),
-            None => notes.extend(disconnected_alarm(member.id, &statuses)),
+            None => notes.extend(disconnected_alarm(member.id, &statuses, is_pending)),
         }
     }
-    notes.extend(statuses.iter().flat_map(|status| node_notes(status, None)));
+    let is_excused = |id| report.members.iter().any(|of| of.id == id && is_in_transition(of));
+    notes.extend(statuses.iter().flat_map(|status| node_notes(status, None, is_excused)));
     if answered().any(|node| !node.health.problems.is_empty()) {
         notes.push(
             "paxosctl health --cluster gives the causes and remedies of the problems".to_owned(),

@@ -76,10 +76,14 @@ fn reached(report: &MembersReport, id: ReplicaId) -> &'static str {
 /// Describes the membership changes that are still in progress.
 fn pending_changes(report: &MembersReport) -> String {
     let mut lines = Vec::new();
-    for JoiningReport { id, replaces, behind, .. } in &report.joining {
+    for JoiningReport { id, replaces, behind, awaits_copy, .. } in &report.joining {
         let place = replaces.map_or(String::new(), |old| format!(", replacing {old}"));
         let promotion = format!("{id} becomes a voter once it has caught up{place}");
-        lines.push(format!("\n{promotion}: it is {behind} slots behind"));
+        lines.push(if *awaits_copy {
+            format!("\n{promotion}: it has yet to copy the state")
+        } else {
+            format!("\n{promotion}: it is {behind} slots behind")
+        });
     }
 
     if let [.., old, new] = &report.governs[..] {

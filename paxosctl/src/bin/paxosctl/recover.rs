@@ -132,7 +132,7 @@ fn print_recovery(recovery: &Recovery, json: bool) {
 
     print_line(format_args!("{dir} now belongs to the new cluster {cluster}"));
     if let Some(last) = last.filter(|last| *last > 0) {
-        print_line(format_args!("its log has {last} slots, and this replica is its only voter"));
+        print_line(format_args!("its log ends at slot {last}, and this replica is its only voter"));
     }
     if let Some(kept) = kept {
         print_line(format_args!("the old directory is kept as {kept}"));

@@ -21,6 +21,9 @@ use crate::{cluster, nodes};
 /// The status age that raises an alarm. It is far above any reasonable heartbeat interval.
 const STALE_STATUS_AGE: Duration = Duration::from_secs(5);
 
+/// In the column `behind`, for a member that has yet to get the state of a restored cluster.
+pub(crate) const COPYING: &str = "copying";
+
 /// One node's answer to a status request.
 struct NodeAnswer {
     socket: PathBuf,
@@ -166,11 +169,15 @@ fn table(answered: &[NodeAnswer]) -> Table {
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
     // A single follower's status does not show how far behind it is.
     let is_comparable = leader(answered).is_some() || reports.len() > 1;
-    let committed = reports.iter().map(|report| report.committed).max().filter(|_| is_comparable);
+    // The directories of a restored cluster may lie beside those of the former one.
+    let committed = |own: &StatusReport| {
+        let peers = reports.iter().filter(|report| report.cluster == own.cluster);
+        peers.map(|report| report.committed).max().filter(|_| is_comparable)
+    };
     for one in answered {
         let node = one.socket.display().to_string();
         if let Ok(report) = &one.report {
-            table.row(row(report, committed, node));
+            table.row(row(report, committed(report), node));
             continue;
         }
 
@@ -205,7 +212,9 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
         report.epoch.number().to_string(),
         report.committed.number().to_string(),
         report.applied.number().to_string(),
-        committed.map_or("-".to_owned(), |slot| slot.distance_from(report.applied).to_string()),
+        committed.map_or("-".to_owned(), |slot| {
+            report.slots_behind(slot).map_or(COPYING.to_owned(), |slots| slots.to_string())
+        }),
         format!("{}/{}", report.connected.len(), others.saturating_sub(1)),
         room.to_owned(),
         format_duration(report.uptime),
@@ -244,7 +253,7 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
         notes.extend(cluster_notes(answered));
     }
 
-    notes.extend(reports().flat_map(|report| node_notes(report, group)));
+    notes.extend(reports().flat_map(|report| node_notes(report, group, |_| false)));
     for one in answered {
         if let Err(error) = &one.report {
             notes.push(format!("! {error}"));
@@ -289,7 +298,16 @@ fn cluster_notes(answered: &[NodeAnswer]) -> Vec<String> {
 
     let members = newest.iter().flat_map(|report| report.voters.iter().chain(&report.observers));
     for id in members {
-        notes.extend(disconnected_alarm(*id, &reports));
+        // A joiner links only to the members that it knows, and learns of later ones as it catches up.
+        let is_unknown = |peer| {
+            let lacks = |one, other| {
+                let report = reports.iter().find(|report| report.replica == one);
+                report
+                    .is_some_and(|of| !of.voters.contains(&other) && !of.observers.contains(&other))
+            };
+            lacks(peer, *id) || lacks(*id, peer)
+        };
+        notes.extend(disconnected_alarm(*id, &reports, is_unknown));
         // If a node did not answer, it may be this member.
         let asked = reports.iter().any(|report| report.replica == *id);
         if !asked && answered.len() == reports.len() {
@@ -315,16 +333,26 @@ fn raise_hint(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String
     })
 }
 
-/// Returns an alarm if any running node is not connected to member `id`.
-pub(crate) fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String> {
+/// Returns an alarm if any running node is not connected to member `id`, unless that `is_expected`.
+pub(crate) fn disconnected_alarm(
+    id: ReplicaId,
+    reports: &[&StatusReport],
+    is_expected: impl Fn(ReplicaId) -> bool,
+) -> Option<String> {
     let running = reports.iter().filter(|report| report.replica != id && report.stopped.is_none());
-    let disconnected = running.filter(|report| !report.connected.contains(&id));
+    let disconnected =
+        running.filter(|report| !report.connected.contains(&id) && !is_expected(report.replica));
     let disconnected: Vec<_> = disconnected.map(|report| report.replica.to_string()).collect();
     (!disconnected.is_empty())
         .then(|| format!("! {id} is not connected to {}", disconnected.join(", ")))
 }
 
-pub(crate) fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
+/// Returns a node's notes. It raises no alarm about the links of a member that `is_in_transition`.
+pub(crate) fn node_notes(
+    report: &StatusReport,
+    group: Option<GroupId>,
+    is_in_transition: impl Fn(ReplicaId) -> bool,
+) -> Vec<String> {
     let id = report.replica;
     let mut notes = Vec::new();
     if let Some(reason) = &report.stopped {
@@ -343,7 +371,7 @@ pub(crate) fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<S
         notes.push(format!("! {id} has no disk space for new commands: free some space"));
     }
 
-    if report.connectivity == Connectivity::Partial {
+    if report.connectivity == Connectivity::Partial && !is_in_transition(id) {
         let remedy = match group.map(GroupId::number) {
             None | Some(0) => "see paxosctl recover --help".to_owned(),
             Some(group) => format!("save its state with paxosctl export --as-is --group {group}"),
@@ -390,7 +418,7 @@ pub(crate) fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<S
     if let Some(alarm) = report.clock.as_ref().and_then(|clock| clock.alarm.as_ref()) {
         notes.push(format!("! {id}: {alarm}"));
     }
-    for flow in report.flows.iter().filter(|flow| flow.probed) {
+    for flow in report.flows.iter().filter(|flow| flow.probed && !is_in_transition(flow.peer)) {
         notes.push(format!("! {} does not keep up with {id}, or is unreachable", flow.peer));
     }
 

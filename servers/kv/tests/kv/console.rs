@@ -86,6 +86,26 @@ fn open_page_gives_one_advice_during_a_switch_and_keeps_a_selection() {
 
 #[test]
 #[ignore = "external: needs Chromium"]
+fn new_card_above_a_selected_one_leaves_the_selection_alone() {
+    let site = Site::new();
+    let mut nodes = [1, 2, 3].map(|node| site.start(node));
+    let healthy =
+        wait_for("health", || Some(survey(&site, 1)).filter(|of| of["state"] == "healthy"));
+    let node_of = |index: usize| {
+        (1..=3).find(|node| healthy["members"][index]["address"] == site.peer(*node)).unwrap()
+    };
+    let mut page = Page::open(&format!("http://{}/", site.status(node_of(0))));
+
+    nodes[usize::from(node_of(2)) - 1].kill();
+    wait_for_texts(&mut page, &["Replica 3: no answer"]);
+    page.evaluate("getSelection().selectAllChildren(document.querySelector('#problems strong'))");
+    nodes[usize::from(node_of(1)) - 1].kill();
+    wait_for_texts(&mut page, &["Replica 2: no answer"]);
+    assert_eq!(page.evaluate("getSelection().toString()"), "Replica 3: no answer");
+}
+
+#[test]
+#[ignore = "external: needs Chromium"]
 fn open_page_reports_the_death_of_the_leader_and_then_the_recovery() {
     let site = Site::new();
     let mut nodes = [1, 2, 3].map(|node| site.start(node));

@@ -9,9 +9,10 @@
  *   links?: {peer: number, transport: string}[]}} Status
  * @typedef {{status: Status, health: {ready: boolean, problems: Problem[]}, disk_free_bytes: ?number,
  *   memory_bytes: ?number, replicas: number, leads: number, is_drained: boolean, transport: ?string}} NodeReport
- * @typedef {{to: number, works: boolean, round_trip_us: ?number}} Link
+ * @typedef {{to: number, works: boolean, is_pending: boolean, round_trip_us: ?number}} Link
  * @typedef {{id: number, address: string, is_voter: boolean, is_voting: boolean, is_connected: boolean,
- *   silence: ?string, round_trip_us: ?number, behind: ?number,
+ *   silence: ?string, round_trip_us: ?number, behind: ?number, awaits_copy: boolean,
+ *   is_starting: boolean, replaced_by: ?number,
  *   known: ?{machine: number}, report: ?NodeReport, links: Link[],
  *   absence: ?{duration_ms: number, is_lower_bound: boolean}}} Member
  * @typedef {{group: number, kind: string, voters: number[], is_unavailable: boolean, problem: string}} Group
@@ -28,6 +29,8 @@
 
 const REFRESH_MS = 1000;
 const STALE_MS = 6000;
+/** A member that is back within this time has had an ordinary restart. */
+const RESTART_MS = 10000;
 const PERIOD_SECONDS = 5;
 const PERIODS = 120;
 const UNKNOWN = { text: "\u2013" };
@@ -37,7 +40,7 @@ const STATES = {
   healthy: { text: "Healthy", tone: "good" },
   degraded: { text: "Degraded, but serving", tone: "warning" },
   unavailable: { text: "Unavailable", tone: "bad" },
-  waiting: { text: "Not a member yet", tone: "warning" },
+  waiting: { text: "Waiting", tone: "warning" },
 };
 
 /** @type {Record<string, string>} */
@@ -47,12 +50,12 @@ const GROUP_PROBLEMS = {
   group_no_leader: "no leader",
 };
 
-/** What a member reports when it misses another one, and when it has no link to that. */
-const SHORTFALLS = ["members_missing", "groups_under_replicated"];
+/** What a member reports while another one is not ready, and while it lacks a link. */
+const SHORTFALLS = ["groups_under_replicated"];
 const CONSEQUENCES = [...SHORTFALLS, "groups_unavailable", "hosts_dead", "no_leader", "group_no_leader"];
-/** With these, a member is missed although its links work. */
-const ABSENCES = ["stopped", "stopping", "disk_full", "disk_stalled", "driver_stuck", "log_repair", "behind", "catching_up"];
 const MISMATCH = "transport_mismatch";
+/** The survey knows more about these than a single member does. */
+const SURVEYED = [MISMATCH, "members_missing"];
 /** A member is the slow one if its best link takes this many times as long as the best of all. */
 const SLOWER = 4;
 
@@ -94,28 +97,42 @@ function patchText(target, text) {
   if (old !== text) target.replaceData(start, old.length - start - end, text.slice(start, text.length - end));
 }
 
+/** Names a card or a row, so that it keeps its nodes when others come and go. @param {HTMLElement} target @param {string} key */
+function keyed(target, key) {
+  target.dataset.key = key;
+  return target;
+}
+
+/** @param {Node} node */
+function keyOf(node) {
+  return node instanceof Element ? node.getAttribute("data-key") : null;
+}
+
 /**
  * Gives `target` the content of `next`. It keeps its nodes, because replacing one ends a selection.
  * @param {Element} target @param {Element} next
  */
 function patch(target, next) {
   const children = [...next.childNodes];
-  while (target.childNodes.length > children.length) target.lastChild?.remove();
+  const keys = children.map(keyOf);
+  for (const old of [...target.childNodes]) if (!keys.includes(keyOf(old))) old.remove();
 
   children.forEach((child, index) => {
-    const old = target.childNodes[index];
+    const rest = [...target.childNodes].slice(index);
+    const old = rest.find((node) => keyOf(node) === keys[index]);
+    if (!old || old !== rest[0]) target.insertBefore(old ?? child, rest[0] ?? null);
+
     if (old instanceof Text && child instanceof Text) {
       patchText(old, child.data);
     } else if (old instanceof Element && child instanceof Element && old.tagName === child.tagName) {
       for (const name of old.getAttributeNames()) if (!child.hasAttribute(name)) old.removeAttribute(name);
       for (const { name, value } of child.attributes) old.setAttribute(name, value);
       patch(old, child);
-    } else if (old) {
-      old.replaceWith(child);
     } else {
-      target.append(child);
+      old?.replaceWith(child);
     }
   });
+  while (target.childNodes.length > children.length) target.lastChild?.remove();
 }
 
 /**
@@ -211,19 +228,36 @@ function downtime({ absence }) {
   return absence ? `for ${absence.is_lower_bound ? "at least " : ""}${formatAge(absence.duration_ms)}` : undefined;
 }
 
-/** @param {Member} member */
+/** Returns the members to which its link is broken, and not just new. @param {Member} member */
 function cutFrom({ links }) {
-  return links.filter((link) => !link.works).map((link) => link.to);
+  return links.filter((link) => !link.works && !link.is_pending).map((link) => link.to);
 }
 
 /** A member can be replaced only while there is a quorum. @param {Member} member @param {Survey} survey */
-function remedyForSilence({ links }, { leader, tolerates, troubled_groups }) {
-  if (links.some((link) => link.works)) return "it still has links, so check its load and its log";
+function remedyForSilence({ links, absence }, { leader, tolerates, troubled_groups }) {
+  if (links.some((link) => link.works)) return "if it is restarting, wait. If it lasts, check its load and its log";
+  if (!absence || absence.duration_ms < RESTART_MS) return "if it is restarting, wait";
   const first = "start it or check its network";
   if (leader === null && tolerates !== null) return first;
   if (leader === null) return `${first}. Only if a majority is gone for good, see \`paxosctl recover\``;
   const hasLostGroup = troubled_groups.some((group) => group.problem === "groups_unavailable");
   return `${first}. If it is gone for good, ${hasLostGroup ? "see `paxosctl recover-groups`" : "replace it"}`;
+}
+
+/** Says why a member has sent no report. @param {Member} member @param {Survey} survey @returns {Problem} */
+function silenceProblem(member, survey) {
+  const silence = member.silence ?? "";
+  if (member.replaced_by !== null) {
+    const remedy = `none. It is removed once replica ${member.replaced_by} has caught up`;
+    return { name: "being_replaced", severity: "warning", cause: silence, remedy };
+  }
+  if (member.is_starting) {
+    const remedy = "wait. If it lasts, that node's console and log say what it is doing";
+    return { name: "starting", severity: "warning", cause: silence, remedy };
+  }
+
+  const cause = member.absence ? `unreachable ${downtime(member)}: ${silence}` : silence;
+  return { name: "no_answer", severity: "unready", cause, remedy: remedyForSilence(member, survey) };
 }
 
 /** Blames the member with the most broken links, or both ends of a single one. @param {Member[]} answered */
@@ -275,18 +309,16 @@ function causes(survey) {
   const { members } = survey;
   const cards = [...linkCards(members.filter((member) => member.silence === null)), ...transportCards(members)];
   const own = (/** @type {Member} */ { report }) => report?.health.problems ?? [];
-  const isAbsent = (/** @type {Member} */ member) => own(member).some(({ name }) => ABSENCES.includes(name));
+  const isNew = (/** @type {Member} */ { report }) => report !== null && report.status.uptime_ms < RESTART_MS;
+  const isSettled = members.every((member) => isUp(member) && !isNew(member));
   const far = distant(members);
 
   for (const member of members) {
-    if (member.silence !== null) {
-      const cause = member.absence ? `unreachable ${downtime(member)}: ${member.silence}` : member.silence;
-      const remedy = remedyForSilence(member, survey);
-      cards.push({ ids: [member.id], problem: { name: "no_answer", severity: "unready", cause, remedy } });
-    }
+    if (member.silence !== null) cards.push({ ids: [member.id], problem: silenceProblem(member, survey) });
 
-    const explained = cutFrom(member).length > 0 ? CONSEQUENCES : members.some(isAbsent) ? SHORTFALLS : [];
-    for (const problem of own(member).filter(({ name }) => name !== MISMATCH && !explained.includes(name))) {
+    const lacksLinks = isNew(member) || member.links.some((link) => !link.works);
+    const explained = [...SURVEYED, ...(lacksLinks ? CONSEQUENCES : isSettled ? [] : SHORTFALLS)];
+    for (const problem of own(member).filter(({ name }) => !explained.includes(name))) {
       const isSlowness = problem.name === "slow_network";
       const ids = isSlowness && far.length > 0 ? far : [member.id];
       const key = (/** @type {Problem} */ of) => (isSlowness ? of.name : JSON.stringify(of));
@@ -306,12 +338,12 @@ function problems(survey) {
     const title = `${capitalize(replicas(ids))}: ${problem.name.replaceAll("_", " ")}`;
     const cause = element("p", [element("strong", [title]), element("br", []), ...withCode(capitalize(problem.cause))]);
     const remedy = element("p", withCode(`Remedy: ${problem.remedy}`));
-    return element("li", [cause, remedy], isWarning(problem) ? "warning" : "bad");
+    return keyed(element("li", [cause, remedy], isWarning(problem) ? "warning" : "bad"), `${problem.name} ${ids[0]}`);
   });
 }
 
-/** @param {string[]} labels @param {Value[][]} rows */
-function table(labels, rows) {
+/** @param {string[]} labels @param {Value[][]} rows @param {number} [keyColumn] The column that tells the rows apart. */
+function table(labels, rows, keyColumn = 0) {
   if (rows.length === 0) return [];
 
   const cell = (/** @type {Value} */ value, /** @type {number} */ column) => {
@@ -320,11 +352,14 @@ function table(labels, rows) {
     return created;
   };
   const head = element("tr", labels.map((label) => element("th", [label])));
-  return [element("thead", [head]), element("tbody", rows.map((row) => element("tr", row.map(cell))))];
+  const body = rows.map((row) => keyed(element("tr", row.map(cell)), row[keyColumn].text));
+  return [element("thead", [head]), element("tbody", body)];
 }
 
 /** @param {Member} member @returns {Value} */
-function condition({ silence, report, is_connected, is_voting }) {
+function condition({ silence, report, is_connected, is_voting, is_starting, replaced_by }) {
+  if (silence !== null && replaced_by !== null) return { text: "Being replaced", tone: "warning" };
+  if (is_starting) return { text: "Starting", tone: "warning" };
   if (silence !== null) return { text: "No answer", tone: "bad" };
   if (!report) return is_connected ? { text: "Connected" } : { text: "Not connected", tone: "bad" };
   if (report.status.stopped !== null) return { text: "Stopped", tone: "bad" };
@@ -347,12 +382,21 @@ function links(member) {
   if (member.links.length === 0) return UNKNOWN;
   const missing = cutFrom(member);
   const note = transports(member);
-  return missing.length === 0 ? { text: "All up", note } : { text: `No link to ${missing.join(", ")}`, note, tone: "warning" };
+  if (missing.length > 0) return { text: `No link to ${missing.join(", ")}`, note, tone: "warning" };
+
+  const pending = member.links.filter((link) => link.is_pending).map((link) => link.to);
+  return { text: pending.length > 0 ? `Connecting to ${pending.join(", ")}` : "All up", note };
+}
+
+/** @param {Member} member @returns {Value} */
+function lag({ behind, awaits_copy, report }) {
+  if (awaits_copy && report) return { text: "Copying the state" };
+  return behind === null ? UNKNOWN : { text: count(behind, "slot") };
 }
 
 /** @param {Member} member @param {Survey} survey @returns {Value[]} */
 function memberRow(member, survey) {
-  const { id, address, report, known, behind, round_trip_us } = member;
+  const { id, address, report, known, round_trip_us } = member;
   const role = id === survey.leader ? "Leader" : member.is_voter ? "Voter" : "Observer";
   const release = report?.status.release ?? UNKNOWN.text;
   const share = report ? { text: formatNumber(report.replicas), note: `leads ${formatNumber(report.leads)}` } : UNKNOWN;
@@ -364,7 +408,7 @@ function memberRow(member, survey) {
     { text: report?.transport ?? UNKNOWN.text },
     links(member),
     ...(survey.groups > 0 ? [share] : []),
-    behind === null ? UNKNOWN : { text: count(behind, "slot") },
+    lag(member),
     round_trip_us === null ? UNKNOWN : { text: `${formatNumber(round_trip_us / 1000)} ms` },
     report?.status.room === "full" ? { text: "Full", tone: "bad" } : size(report?.disk_free_bytes),
     size(report?.memory_bytes),
@@ -468,7 +512,7 @@ function show(survey) {
   fill("members", table(labels, survey.members.map((member) => memberRow(member, survey))));
   fill("groups", table(["Group", "Kind", "Problem", "Voters"], survey.troubled_groups.map(groupRow)));
   fill("charts", charts(survey));
-  fill("events", table(["When", "Event", "Cause"], survey.events.map(eventRow)));
+  fill("events", table(["When", "Event", "Cause"], survey.events.map(eventRow), 1));
 }
 
 function showStaleness() {

@@ -1,12 +1,23 @@
 //! Logs the progress of a long replay, and of a long copy from a peer.
 
-use paxos_core::ids::Time;
+use paxos_core::ids::{Slot, Time};
 
 use super::ProgressTracker;
+use crate::base::floor::slots_between;
 use crate::base::long_work::REPORT_INTERVAL;
 use crate::runtime::driver::Env;
 use crate::runtime::snapshot::status::Receiving;
 use crate::runtime::status::{Pace, Progress};
+
+/// A replay or a copy in progress.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchUpLog {
+    /// The slot after which the replay began.
+    began: Slot,
+    /// The time of the last line, and the applied slot then.
+    at: Time,
+    applied: Slot,
+}
 
 impl ProgressTracker {
     /// Call it whenever the progress is measured.
@@ -27,22 +38,30 @@ impl ProgressTracker {
             && !env.shared.is_diverged()
             && !is_paused;
         if receiving.is_none() && !is_replaying {
-            self.catch_up_logged = None;
+            self.catch_up_log = None;
             return;
         }
 
-        let (logged_at, logged_slot) = *self.catch_up_logged.get_or_insert((now, applied));
-        if now.since(logged_at) < REPORT_INTERVAL {
+        let first = CatchUpLog { began: applied, at: now, applied };
+        let logged = self.catch_up_log.get_or_insert(first);
+        // The slots in a copy are not replayed, nor are those in the gap below a floor.
+        if receiving.is_some() || slots_between(logged.began, committed).is_none() {
+            logged.began = applied;
+        }
+        if now.since(logged.at) < REPORT_INTERVAL {
             return;
         }
 
-        self.catch_up_logged = Some((now, applied));
+        let has_advanced = applied > logged.applied;
+        *logged = CatchUpLog { at: now, applied, ..*logged };
         let replica = env.id.number();
         if let Some(Receiving { from, held_bytes, bytes, .. }) = receiving {
             tracing::info!(replica, %from, done = held_bytes, total = bytes, "copying the state");
-        } else if applied > logged_slot || env.shared.meters.apply_time.batch_began().is_some() {
-            let done = applied.number();
-            tracing::info!(replica, done, total = committed.number(), "replaying the log");
+        } else if let Some(total) = slots_between(logged.began, committed)
+            && (has_advanced || env.shared.meters.apply_time.batch_began().is_some())
+        {
+            let done = applied.distance_from(logged.began);
+            tracing::info!(replica, done, total, "replaying the log");
         }
     }
 }

@@ -14,6 +14,7 @@ use paxos_core::message::Heartbeat;
 use paxos_core::output::Status;
 use paxos_core::replica::Replica;
 
+use self::catch_up_log::CatchUpLog;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::status::{Pace, Progress};
 
@@ -61,8 +62,7 @@ pub(super) struct ProgressTracker {
     peers: BTreeMap<ReplicaId, Peer>,
     /// The last time at which the state was neither replayed after a start, nor restored or repaired.
     steady_at: Option<Time>,
-    /// When the replay or copy in progress began or was last logged, and the applied slot then.
-    catch_up_logged: Option<(Time, Slot)>,
+    catch_up_log: Option<CatchUpLog>,
 }
 
 impl ProgressTracker {

@@ -44,7 +44,7 @@ fn lacks_state(node: &Node, members: &[&Node]) -> bool {
     let mut problems = node.health().into_iter().flat_map(|health| health.problems);
     problems.any(|problem| match problem.name.as_str() {
         "state_damaged" | "state_incomplete" => true,
-        "behind" => problem.cause.contains("has applied 0 of") || needs_copy(node, members),
+        "behind" => problem.cause.contains("has applied nothing") || needs_copy(node, members),
         _ => false,
     })
 }
@@ -53,7 +53,7 @@ fn has_old_state(node: &Node) -> bool {
     let mut problems = node.health().into_iter().flat_map(|health| health.problems);
     !problems.any(|problem| {
         matches!(problem.name.as_str(), "state_damaged" | "state_incomplete")
-            || problem.cause.contains("has applied 0 of")
+            || problem.cause.contains("has applied nothing")
     })
 }
 

@@ -69,8 +69,9 @@ async fn run(options: RunOptions) -> Result<(), String> {
     };
 
     program::serve("shard-store", STOPPED, of_process, async |process| {
+        let has_console = settings.console;
         let opening = Box::pin(Hosted::open(settings, options.store_options()));
-        let hosted = Probes::while_opening(&mut status, opening).await;
+        let hosted = Probes::while_opening_with(&mut status, has_console, opening).await;
         let hosted = hosted.map_err(|error| error.to_string())?;
         let (clients, address) = listen(&dir, options.clients.clone(), &options.access).await?;
         say(format_args!("clients on {address}, data in {}", dir.display()));

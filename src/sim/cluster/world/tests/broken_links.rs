@@ -109,6 +109,9 @@ fn every_node_tells_what_happens_under_every_pattern_of_broken_links() {
                 "{report:?}"
             );
 
+            let mut links = report.members.iter().flat_map(|member| &member.links);
+            assert!(links.all(|link| !link.is_pending), "{report:?}");
+
             // The other two serve if they have a link, as the patterns with one link show.
             let health = process.enter(|| node.probes().report());
             let cannot_tell = health.needed_because.iter().any(|why| why.contains("cannot tell"));

@@ -110,6 +110,62 @@ fn a_compressed_stream_must_be_complete_and_alone() {
 }
 
 #[test]
+fn a_stream_that_ends_after_an_empty_block_is_incomplete() {
+    let records = sample().records;
+    let gzip = compress(Compression::Gzip, &records);
+    let lz4 = compress(Compression::Lz4, &records);
+    let size = records.len() as u16;
+    let stored = [&[0][..], &size.to_le_bytes(), &(!size).to_le_bytes(), &records].concat();
+    let raw = [&(u32::from(size) << 3).to_le_bytes()[..3], &records].concat();
+
+    // Each has its records, and lacks its end. That follows the empty block.
+    let lz4_blocks = lz4[..lz4.len() - 4].to_vec();
+    let gzip_end = [&from_hex("010000ffff")[..], &gzip[gzip.len() - 8..]].concat();
+    for (compression, blocks, empty_block, end) in [
+        (Compression::Gzip, [&gzip[..10], &stored].concat(), "000000ffff", gzip_end),
+        (Compression::Lz4, lz4_blocks.clone(), "0100000000", vec![0; 4]),
+        (Compression::Lz4, lz4_blocks, "00000080", vec![0; 4]),
+        (
+            Compression::Zstd,
+            [&from_hex("28b52ffd0000")[..], &raw].concat(),
+            "000000",
+            vec![1, 0, 0],
+        ),
+    ] {
+        let batch = sample().compression(compression);
+        let complete = batch.with_payload(&[&blocks[..], &end].concat());
+        assert!(validate(complete).is_ok(), "{compression:?}");
+
+        let unfinished = batch.with_payload(&[&blocks[..], &from_hex(empty_block)].concat());
+        assert!(validate(unfinished).is_err(), "{compression:?}");
+    }
+}
+
+#[test]
+fn a_header_that_consumers_refuse_is_refused() {
+    let records = sample().records;
+    let last_raw = [&((records.len() as u32) << 3 | 1).to_le_bytes()[..3], &records].concat();
+    let block = compress(Compression::Snappy, &records);
+    let mut framed = Vec::new();
+    framed.put_u32(block.len() as u32);
+    framed.put_slice(&block);
+
+    let xerial = |versions| format!("82534e4150505900{versions}");
+    for (compression, header, body, is_valid) in [
+        (Compression::Zstd, "28b52ffd0000".to_owned(), &last_raw, true),
+        // The reserved bit, and a declared size of zero.
+        (Compression::Zstd, "28b52ffd0800".to_owned(), &last_raw, false),
+        (Compression::Zstd, "28b52ffd800000000000".to_owned(), &last_raw, false),
+        (Compression::Snappy, xerial("0000000100000001"), &framed, true),
+        (Compression::Snappy, xerial("0000000000000000"), &framed, false),
+    ] {
+        let payload = [&from_hex(&header)[..], body].concat();
+        let outcome = validate(sample().compression(compression).with_payload(&payload));
+        assert_eq!(outcome.is_ok(), is_valid, "{header}");
+    }
+}
+
+#[test]
 fn decompression_stops_at_the_limit() {
     let zeros = vec![0; DECOMPRESSED_BYTES_MAX + 1];
     let block = compress(Compression::Snappy, &zeros[..1 << 20]);

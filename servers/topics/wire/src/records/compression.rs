@@ -12,10 +12,16 @@ use super::{BatchError, DECOMPRESSED_BYTES_MAX};
 
 /// The start of snappy-java's framing. Two 32-bit version numbers follow it.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
-const XERIAL_HEADER_BYTES: usize = 16;
+/// The only versions that exist. Some consumers take a stream with others for a raw block.
+const XERIAL_VERSIONS: &[u8] = b"\0\0\0\x01\0\0\0\x01";
 const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
 /// The largest window that libzstd, and so a consumer, accepts by default.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 << 20;
+/// The offset of a Zstandard frame's descriptor. The frame declares its content's size if one of the
+/// first bits is set there.
+const ZSTD_DESCRIPTOR_OFFSET: usize = 4;
+const ZSTD_SIZE_BITS: u8 = 0b1110_0000;
+const ZSTD_RESERVED_BIT: u8 = 0b1000;
 
 /// How a batch's records are compressed. The value is that of the batch's lowest attribute bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +80,14 @@ fn read_within_limit(mut decoder: impl Read) -> Result<Vec<u8>, BatchError> {
 
 fn decompress_snappy(input: &mut &[u8]) -> Result<Vec<u8>, BatchError> {
     let mut output = Vec::new();
-    if !input.starts_with(XERIAL_MAGIC) {
+    let Some(framed) = input.strip_prefix(XERIAL_MAGIC) else {
         append_snappy_block(std::mem::take(input), &mut output)?;
         return Ok(output);
-    }
+    };
+    let blocks = framed.strip_prefix(XERIAL_VERSIONS);
+    *input = blocks.ok_or_else(|| damaged("the Snappy stream's version is not 1"))?;
 
     let truncated = || damaged("the Snappy stream is truncated");
-    input.split_off(..XERIAL_HEADER_BYTES).ok_or_else(truncated)?;
     while let Ok(length) = bytes::Buf::try_get_u32(input) {
         let block = input.split_off(..length as usize).ok_or_else(truncated)?;
         append_snappy_block(block, &mut output)?;
@@ -104,12 +111,21 @@ fn decompress_lz4(input: &mut &[u8]) -> Result<Vec<u8>, BatchError> {
     if !input.starts_with(LZ4_MAGIC) {
         return Err(damaged("the data is not an LZ4 frame"));
     }
-    read_within_limit(lz4_flex::frame::FrameDecoder::new(input))
+    let mut decoder = lz4_flex::frame::FrameDecoder::new(input);
+    let output = read_within_limit(&mut decoder)?;
+
+    // The decoder returns no bytes at the end mark, but also for an empty block. Only after that does
+    // it need more input.
+    if decoder.get_ref().is_empty() && decoder.read(&mut [0]).is_err() {
+        return Err(damaged("the LZ4 frame is truncated"));
+    }
+    Ok(output)
 }
 
 /// A new decoder's buffer grows with the output, whatever window the frame declares. The decoder
 /// limits the size of each block, and stops after the block that crosses our limit.
 fn decompress_zstd(input: &mut &[u8]) -> Result<Vec<u8>, BatchError> {
+    let descriptor = input.get(ZSTD_DESCRIPTOR_OFFSET).copied().unwrap_or(0);
     let mut decoder = ruzstd::decoding::FrameDecoder::new();
     decoder.set_max_window_size(ZSTD_WINDOW_BYTES_MAX);
     decoder.init(&mut *input).map_err(damaged)?;
@@ -122,12 +138,15 @@ fn decompress_zstd(input: &mut &[u8]) -> Result<Vec<u8>, BatchError> {
     check_size(decoder.can_collect())?;
     let output = decoder.collect().unwrap_or_default();
 
-    // The decoder leaves both of these optional fields for its caller to check.
+    // The decoder leaves these fields for its caller to check.
+    if descriptor & ZSTD_RESERVED_BIT != 0 {
+        return Err(damaged("the Zstandard frame sets a reserved bit"));
+    }
     let checksum = decoder.get_checksum_from_data();
     if checksum.is_some() && checksum != decoder.get_calculated_checksum() {
         return Err(damaged("the Zstandard frame's checksum is wrong"));
     }
-    if decoder.content_size() != 0 && decoder.content_size() != output.len() as u64 {
+    if descriptor & ZSTD_SIZE_BITS != 0 && decoder.content_size() != output.len() as u64 {
         return Err(damaged("the Zstandard frame's content size is wrong"));
     }
     Ok(output)

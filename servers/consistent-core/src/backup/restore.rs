@@ -96,7 +96,7 @@ pub(crate) async fn restore(
     let (mut store, order) = loaded.map_err(|error| failed(&*error))?;
     // The old cluster's members and alarms do not apply to the new one.
     store.clear_attributes();
-    target.write(&target.bump(store)?, order, async { Ok(()) }).await
+    Box::pin(target.write(&target.bump(store)?, order, async { Ok(()) })).await
 }
 
 async fn show(progress: &Progress) -> ! {

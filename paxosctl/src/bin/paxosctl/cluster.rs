@@ -59,10 +59,11 @@ pub(crate) fn status(target: &ManyNodes) -> Result<(), Failure> {
 }
 
 pub(crate) fn health(target: &ManyNodes) -> Result<(), Failure> {
-    let report = survey_through_any(target)?;
+    let mut report = survey_through_any(target)?;
     if target.json {
         print_line(json!(report));
     } else {
+        drop_advice_on_arriving_members(&mut report.members);
         print_line(verdict(&report));
         report.members.iter().for_each(print_health);
     }
@@ -72,6 +73,18 @@ pub(crate) fn health(target: &ManyNodes) -> Result<(), Failure> {
         Ok(())
     } else {
         Err(Failure::Failed(report.summary))
+    }
+}
+
+/// A node knows only that a peer is missing, and advises to start or replace it. The survey also knows
+/// whether that has been done.
+fn drop_advice_on_arriving_members(members: &mut [SurveyedMember]) {
+    let are_all_coming = members.iter().any(is_in_transition)
+        && members.iter().all(|member| member.is_ready() || is_in_transition(member));
+    if are_all_coming {
+        for report in members.iter_mut().filter_map(|member| member.report.as_mut()) {
+            report.health.problems.retain(|problem| problem.name != "members_missing");
+        }
     }
 }
 
@@ -120,7 +133,8 @@ fn verdict(report: &ClusterReport) -> String {
 }
 
 fn absence(member: &SurveyedMember) -> Option<String> {
-    let absence = member.absence?;
+    // The absence includes the time before a start or a replacement began.
+    let absence = member.absence.filter(|_| !member.is_starting && member.replaced_by.is_none())?;
     let bound = if absence.is_lower_bound { "at least " } else { "" };
     Some(format!("down {bound}{}", format_duration(absence.duration)))
 }

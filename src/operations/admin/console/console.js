@@ -224,7 +224,9 @@ function facts(survey) {
 }
 
 /** @param {Member} member */
-function downtime({ absence }) {
+function downtime({ absence, is_starting, replaced_by }) {
+  // The absence includes the time before the start or the replacement began.
+  if (is_starting || replaced_by !== null) return undefined;
   return absence ? `for ${absence.is_lower_bound ? "at least " : ""}${formatAge(absence.duration_ms)}` : undefined;
 }
 

@@ -1,9 +1,7 @@
-//! Keeps a node's slow commands in its queue, because all nodes wait for those in the log. Rules F6
-//! and F7.
+//! Limits a node's commands in flight by the delay that it observes. Rules F6 and F7.
 //!
 //! A chosen command cannot be dropped, and nothing tells how long it will take. So the window works as
-//! TCP's does: it starts small, and grows with what completes. Within it, the time that the last
-//! batches took in `apply` limits the length and the number of the next ones.
+//! TCP's does: it starts small, grows with what completes, and shrinks when the delay is too long.
 //!
 //! # Invariants
 //!
@@ -26,17 +24,8 @@ const HEADROOM: u32 = 2;
 /// The growth of a full window in a quick round, and in one that was long for other reasons than its size.
 const GROWTH: u32 = 4;
 const LONG_ROUND_GROWTH: u32 = 16;
-/// The work that a node keeps in the log, beyond the time of a commit. Calls at other nodes wait for it.
-/// A batch gets half, so that the state machine has the next one when it ends.
+/// A round, or a node's work in it, is quick if it takes less.
 const QUICK: u64 = nanos(Duration::from_millis(100));
-/// A quicker batch is far from its limit, and is no reason to shorten the next.
-const SLOW_BATCH: u64 = QUICK / 8;
-/// Only a lone request and a longer batch together show what a batch itself costs. So each kind is
-/// tried again after this many batches of the other. More often would slow a machine that pays for each.
-const PROBE_AFTER: u32 = 12;
-/// An overload refuses a command while it has time for this many further rounds. Its client may try
-/// another node, where it would otherwise enter the log too late for a reply.
-const RETRY_ROUNDS: u64 = 8;
 /// A window that is not used ends after one to two periods, each of at least this and a round.
 const PERIOD: Duration = Duration::from_millis(250);
 /// After a pause of this and a commit, the next commands may be another job's. Callers that only wait
@@ -47,8 +36,6 @@ const PAUSE: Duration = Duration::from_millis(25);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
     pub(super) began: Time,
-    /// Whether the batch has only one request.
-    pub(super) is_single: bool,
     /// The commands in flight with the batch.
     pub(super) in_flight: Counts,
     pub(super) work_before: Work,
@@ -58,58 +45,29 @@ pub(super) struct Round {
 #[derive(Debug)]
 struct Overload {
     began: Time,
-    /// The longest delay of a round that began since, with [`RETRY_ROUNDS`] times its work. A slow
-    /// command before it says nothing.
+    /// The longest delay of a round that began since. A slow command before it says nothing.
     delay: u64,
-}
-
-/// The mean of some batches.
-#[derive(Clone, Copy, Debug, Default)]
-struct Sample {
-    len: u64,
-    nanos: u64,
-}
-
-impl Sample {
-    fn of(work: Work) -> Self {
-        let batches = work.batches.max(1);
-        Self { len: (work.commands / batches).max(1), nanos: work.nanos / batches }
-    }
-
-    /// Returns the length of a batch that takes half of [`QUICK`] at this pace.
-    fn quick_len(self) -> u64 {
-        (QUICK / 2 * self.len).div_ceil(self.nanos.max(1))
-    }
 }
 
 /// Times in a `u64` are nanoseconds: each command is checked, and a [`Duration`] would cost more.
 #[derive(Debug, Default)]
 pub(super) struct CommandWindow {
     delay_max: u64,
-    /// The time that a commit should take, by the links and the disk, and the mean that it has taken.
+    /// The time that a commit takes.
     latency: u64,
-    commit_time: u64,
     first: u32,
+    /// Whether two batches share the window, so that the state machine does not idle during a commit.
+    is_split: bool,
     pub(super) work: OwnWork,
-    /// The total of that work when the last round ended, and that round's delay.
-    seen: Work,
+    /// The last round's work in `apply`, its delay, and its delay for each command.
+    own: Work,
     pub(super) delay: u64,
-    /// The part of that delay that fewer commands in flight would shorten, with a reserve.
-    pub(super) own_delay: u64,
-    /// The state machine's time for a batch.
+    pace: u64,
+    /// The state machine's time for each batch of that round.
     batch_time: Option<u64>,
-    /// The last batches of several requests and of one, and how many more may pass without another.
-    samples: [Sample; 2],
-    probe_in: [u32; 2],
-    /// The commands of each variant that a batch may have, or 0 before the first.
-    lens: Counts,
     /// The largest windows that were earned in the previous period and in the current one.
     earned: [Counts; 2],
     period_began: Time,
-    /// The totals of the work at the starts of those periods.
-    periods: [Work; 2],
-    /// The times of the last batches. What a batch itself costs is at most the least of them.
-    times: [Option<u64>; 8],
     /// When a command last waited for the window, unless the queue has been empty since.
     pub(super) held_at: Option<Time>,
     /// The longest timeout of the commands that have arrived since the queue was empty.
@@ -128,10 +86,8 @@ impl CommandWindow {
     /// Returns whether to begin a batch beside so many others. It would only wait behind slow ones, and
     /// a state machine that pays for each batch is better served by a fuller one later.
     pub(super) fn has_room_for_batch(&self, batches: u64) -> bool {
-        // The state machine must not idle during a commit.
-        let work_max = QUICK + self.latency.max(self.commit_time);
-        let fits = |time: u64| time.saturating_mul(batches) < work_max;
-        batches == 0 || self.batch_time.is_some_and(fits)
+        let are_quick = |time: u64| time.saturating_mul(batches) < QUICK + self.latency;
+        batches <= u64::from(self.is_split) || self.batch_time.is_some_and(are_quick)
     }
 
     /// Returns whether another command of a variant fits beside those in flight.
@@ -141,112 +97,65 @@ impl CommandWindow {
         in_flight[index] < self.first.max(self.earned[0][index]).max(self.earned[1][index])
     }
 
-    /// Returns whether another command of a variant may join a batch that has some.
+    /// Returns whether the commands in flight, and those of the batch that is being made, end in time.
     #[inline]
-    pub(super) fn has_room_in(&self, variant: Variant, batch: &Counts, is_single: bool) -> bool {
-        let time = self.batch_time.unwrap_or(0);
-        if time > SLOW_BATCH && self.probe_in[1] == 0 {
-            return false;
-        }
-
-        let len = self.lens[variant.index()];
-        let is_probe = is_single && self.probe_in[0] == 0 && time < self.delay_max;
-        len == 0 || batch[variant.index()] < len || is_probe
+    pub(super) fn has_time(&self, in_flight: u64, in_batch: u64, time_left: u64) -> bool {
+        let commands = in_flight.max(in_batch << u32::from(self.is_split));
+        // Delays vary, so a third of the time is kept in reserve.
+        commands.saturating_mul(self.pace) <= self.delay_max.min(time_left / 3 * 2)
     }
 
-    pub(super) fn on_batch(&mut self, is_single: bool) {
-        self.probe_in = self.probe_in.map(|batches| batches.saturating_sub(1));
-        self.probe_in[usize::from(is_single)] = PROBE_AFTER;
-    }
-
-    pub(super) fn on_committed(&mut self, took: Duration) {
-        // A stall, or a leader that waits for backlogs (F10), is no reason to send much more.
-        self.commit_time = (self.commit_time * 3 + nanos(took).min(QUICK * 4 + self.latency)) / 4;
-    }
-
-    /// Adapts to a round that has ended. `done` has the commands that were applied since the last.
-    pub(super) fn end_round(&mut self, round: &Round, done: &Counts) {
+    /// Adapts to a round that has ended. It had this many `commands` in flight.
+    pub(super) fn end_round(&mut self, round: &Round, commands: u64) {
         // An idle driver may learn only much later that the batch was applied.
-        self.delay = nanos(self.work.ended.since(round.began));
+        let delay = nanos(self.work.ended.since(round.began));
         let own = self.work.total.since(round.work_before);
-        let own_delay = self.delay.saturating_sub(self.latency).min(own.nanos.saturating_mul(4));
-        self.own_delay = own_delay.min(self.delay_max) / 4 * 5;
+        // If more commands took the same time, most of it was not their doing.
+        // A slot may also hold other nodes' commands, which count here as its time does.
+        let is_flat = own.commands * 2 >= self.own.commands * 3
+            && own.nanos.abs_diff(self.own.nanos) <= own.nanos / 8;
+        self.own = own;
+        self.delay = delay;
+        let batch_time = own.nanos / own.batches.max(1);
+        self.batch_time = Some(batch_time);
+        // Splitting small batches would only slow their growth.
+        self.is_split = self.latency > self.delay_max / 64 && batch_time > self.delay_max / 4;
 
-        let last = self.work.total.since(core::mem::replace(&mut self.seen, self.work.total));
-        // Among commands of mixed costs, one quick batch is chance. A slow one counts at once.
-        let recent = self.work.total.since(self.periods[0]);
-        let [last, recent] = [last, recent].map(Sample::of);
-        self.batch_time = Some(recent.nanos.max(Sample::of(own).nanos));
-        self.samples[usize::from(round.is_single)] = last;
-        self.times.rotate_left(1);
-        self.times[0] = Some(last.nanos);
-        let shared_len = self.shared_len();
-        let len = last.quick_len().min(recent.quick_len()).max(shared_len);
-        self.fit_lens(done, len, last.nanos > SLOW_BATCH);
+        // Fewer commands would shorten neither a commit, nor the wait behind other nodes' slow ones.
+        let own_max = own.nanos.saturating_mul((self.delay_max / QUICK).max(1));
+        let pace = delay.saturating_sub(self.latency).clamp(own.nanos, own_max) / commands.max(1);
 
         let mut growth = HEADROOM;
         if let Some(overload) = &mut self.overload {
             // A round of quick commands is then probably chance.
+            self.pace = pace.max(self.pace / 4 * 3);
             if round.began >= overload.began {
-                let delay = self.delay.saturating_add(own.nanos.saturating_mul(RETRY_ROUNDS));
                 overload.delay = delay.max(overload.delay).min(self.delay_max);
             }
-        } else if self.held_at >= Some(round.began) {
-            if self.delay < QUICK {
+        } else {
+            self.pace = if is_flat { pace / u64::from(GROWTH) } else { pace };
+            let was_full = self.held_at >= Some(round.began);
+            if was_full && delay < QUICK {
                 growth = GROWTH;
-            } else if own.nanos < self.delay / 4 || shared_len > 0 {
+            } else if was_full && (is_flat || own.nanos < delay / 4) {
                 growth = LONG_ROUND_GROWTH;
             }
         }
-        self.earn(round, growth);
+        self.earn(round, commands, growth);
     }
 
-    /// Returns the length at which the commands take twice as long as the batch itself, for a state
-    /// machine that pays for each batch. Shorter batches would lower its rate, and hardly its delay.
-    fn shared_len(&self) -> u64 {
-        let [long, short] = self.samples;
-        if long.len <= short.len || long.nanos == 0 {
-            return 0;
-        }
-
-        let each = long.nanos.saturating_sub(short.nanos) / (long.len - short.len);
-        let fixed = short.nanos.saturating_sub(each.saturating_mul(short.len));
-        let fixed = self.times.into_iter().flatten().fold(fixed, u64::min);
-        // Two commands may take the time of one by chance. So a batch grows only by the factor by which
-        // it has been seen to beat lone requests.
-        let alone = short.nanos.min(long.nanos).saturating_mul(long.len) / short.len.max(1);
-        let proven = long.len.saturating_mul(alone).div_ceil(long.nanos);
-        if fixed < each { 0 } else { proven.min(fixed * 2 / each.max(1)) }
-    }
-
-    /// Divides the next batch's length among the variants of the last.
-    fn fit_lens(&mut self, counts: &Counts, len: u64, was_slow: bool) {
-        // The time is blamed on the variant that is nearest to its limit, so that a slow job does not
-        // shorten the batches of cheap commands beside it.
-        let share = |index: &usize| {
-            (u64::from(counts[*index]) << 32)
-                .checked_div(self.lens[*index].into())
-                .unwrap_or(u64::MAX)
-        };
-        let slowest = variants::used(counts).max_by_key(share).filter(|_| was_slow);
-
-        let total = counts.iter().copied().map(u64::from).sum();
-        for index in variants::used(counts) {
-            let own = len.saturating_mul(counts[index].into()).div_ceil(total);
-            let kept = if Some(index) == slowest { 0 } else { self.lens[index] };
-            self.lens[index] = u32::try_from(own).unwrap_or(u32::MAX).max(kept);
-        }
-    }
-
-    fn earn(&mut self, round: &Round, growth: u32) {
+    fn earn(&mut self, round: &Round, total: u64, growth: u32) {
         if round.began >= self.period_began && self.work.ended.since(self.period_began) >= PERIOD {
             self.period_began = self.work.ended;
             self.earned = [self.earned[1], Counts::default()];
-            self.periods = [self.periods[1], self.work.total];
         }
 
+        let time = self.pace.saturating_mul(total).max(1);
         for index in variants::used(&round.in_flight) {
-            let window = round.in_flight[index].saturating_mul(growth);
+            let commands = u64::from(round.in_flight[index]);
+            let in_time = commands.saturating_mul(self.delay_max) / time;
+            let window = (commands * u64::from(growth)).min(in_time.saturating_add(1));
+            let window = u32::try_from(window).unwrap_or(u32::MAX);
             self.earned[1][index] = window.max(self.earned[1][index]);
         }
     }
@@ -259,7 +168,6 @@ impl CommandWindow {
         self.overload = None;
         if is_idle && nanos(now.since(self.work.ended)) >= nanos(PAUSE) + self.latency {
             self.earned = Default::default();
-            self.periods = [self.work.total; 2];
         }
     }
 

@@ -81,8 +81,8 @@ struct Batch {
     /// The total sent, before it and with it.
     before: Amount,
     through: Amount,
-    /// The bytes in flight with it, when it was sent.
-    in_flight: u64,
+    /// What was in flight with it, when it was sent.
+    in_flight: Amount,
     /// Its own commands.
     counts: Counts,
     round: Round,
@@ -109,8 +109,6 @@ pub(crate) struct Drain {
     /// The commands of the next batch, and all that are in flight with them.
     next_counts: Counts,
     counts: Counts,
-    /// Whether the next batch has only one request.
-    is_single: bool,
     sent_at: Time,
     sent: Amount,
     /// The total of the bytes whose callers have had their outcome, which may be a timeout.
@@ -118,6 +116,8 @@ pub(crate) struct Drain {
     committed: Slot,
     applied: Slot,
     completed: Amount,
+    /// Since when the next batch has waited for the other replicas' state machines.
+    paused_at: Option<Time>,
     /// The bytes that were in flight with the last batch that was applied.
     round_bytes: u64,
     /// Whether a command has been held back or refused for its bytes since the last probe ended.
@@ -141,13 +141,13 @@ impl Drain {
             next_batch: None,
             next_counts: Counts::default(),
             counts: Counts::default(),
-            is_single: false,
             sent_at: Time::ZERO,
             sent: Amount::default(),
             answered_bytes: 0,
             committed: Slot::ZERO,
             applied: Slot::ZERO,
             completed: Amount::default(),
+            paused_at: None,
             round_bytes: 0,
             was_limited: false,
             saturation: None,
@@ -208,19 +208,17 @@ impl Drain {
 
     #[inline]
     fn command_fits(&self, variant: Variant, deadline: Time, now: Time) -> bool {
-        let has_batch = if self.has_next_batch() {
-            self.window.has_room_in(variant, &self.next_counts, self.is_single)
-        } else {
-            self.window.has_room_for_batch(self.open_batches().count() as u64)
+        let (before, earliest) = match self.next_batch {
+            Some(batch) => batch,
+            None if self.window.has_room_for_batch(self.open_batches().count() as u64) => {
+                (self.sent, deadline)
+            }
+            None => return false,
         };
-        // Behind the others, it would end as unknown. Here it either gets its turn or is refused.
-        let has_time = self.in_flight().commands == 0
-            || now.nanos().saturating_add(self.window.own_delay) <= deadline.nanos();
-        has_batch && has_time && self.window.has_room_for(variant, &self.counts)
-    }
-
-    pub(super) fn has_next_batch(&self) -> bool {
-        self.next_batch.is_some()
+        let in_batch = self.sent.minus(before).commands;
+        let time_left = deadline.min(earliest).nanos().saturating_sub(now.nanos());
+        self.window.has_room_for(variant, &self.counts)
+            && self.window.has_time(self.in_flight().commands, in_batch, time_left)
     }
 
     /// Returns the batches whose commands are in flight, the newest first.
@@ -244,7 +242,6 @@ impl Drain {
             *count = count.saturating_add(amount.commands as u32);
         }
 
-        self.is_single = self.next_batch.is_none();
         let (_, earliest) = self.next_batch.get_or_insert((self.sent, deadline));
         *earliest = deadline.min(*earliest);
         self.sent = self.sent.plus(amount);
@@ -257,10 +254,9 @@ impl Drain {
     /// one is running.
     pub(crate) fn on_batch(&mut self, first: u64, now: Time) {
         let Some((before, deadline)) = self.next_batch.take() else { return };
-        let in_flight = self.in_flight().bytes;
+        let in_flight = self.in_flight();
         let round = Round {
-            began: now,
-            is_single: self.is_single,
+            began: self.paused_at.take().unwrap_or(now),
             in_flight: self.counts,
             work_before: self.window.work.total,
         };
@@ -276,8 +272,7 @@ impl Drain {
             slot: None,
         });
         self.sent_at = now;
-        self.window.on_batch(self.is_single);
-        self.limit.on_admitted(in_flight as usize, now);
+        self.limit.on_admitted(in_flight.bytes as usize, now);
     }
 
     /// Records the slot in which a batch was proposed.
@@ -331,14 +326,14 @@ impl Drain {
     }
 
     #[inline]
-    pub(crate) fn on_committed(&mut self, committed: Slot, now: Time) {
-        let earlier = core::mem::replace(&mut self.committed, committed);
-        if committed > earlier
-            && let Some(batch) = self.batches.iter().rfind(|batch| batch.is_within(committed))
-            && !batch.is_within(earlier)
-        {
-            self.window.on_committed(now.since(batch.round.began));
-        }
+    pub(crate) fn on_committed(&mut self, committed: Slot) {
+        self.committed = committed;
+    }
+
+    /// Records that commands wait for other replicas (rule F10). The wait counts towards their delay,
+    /// or a fast leader's batches would be far too long for those replicas.
+    pub(crate) fn on_paused(&mut self, now: Time) {
+        self.paused_at.get_or_insert(now);
     }
 
     pub(crate) fn applied(&self) -> Slot {
@@ -358,11 +353,9 @@ impl Drain {
             return;
         };
         self.completed.commands = batch.through.commands;
-        self.round_bytes = batch.in_flight;
-        let before = self.counts;
+        self.round_bytes = batch.in_flight.bytes;
+        self.window.end_round(&batch.round, batch.in_flight.commands);
         self.recount();
-        let done = core::array::from_fn(|index| before[index].saturating_sub(self.counts[index]));
-        self.window.end_round(&batch.round, &done);
     }
 
     /// Records the total of the bytes whose callers have had their outcome.
@@ -416,6 +409,7 @@ impl Drain {
     /// Records that no command waits.
     #[inline]
     pub(crate) fn on_queue_empty(&mut self, now: Time) {
+        self.paused_at = None;
         self.window.on_queue_empty(self.in_flight().commands == 0, now);
     }
 

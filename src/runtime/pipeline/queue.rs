@@ -665,10 +665,10 @@ impl Queue {
                 let amount = next.amount();
                 let deadline = next.waiting.deadline;
                 if !self.drain.has_room(amount.commands, next.variant, deadline, now) {
-                    if self.sum.entries == 0 && !self.drain.has_next_batch() {
+                    if self.sum.entries == 0 {
                         break;
                     }
-                    // Slow commands must hold up neither a change of the members nor cheap ones.
+                    // A change of the members must not wait for a state machine that is stuck.
                     self.pending.pause();
                     continue;
                 }

@@ -139,6 +139,10 @@ impl Requests {
 
         let membership = deps.replica.membership();
         let keeping_up = membership.voters_where(|id| !until.contains_key(&id));
-        !membership.quorums().is_accept_quorum(keeping_up)
+        let waits = !membership.quorums().is_accept_quorum(keeping_up);
+        if waits {
+            self.queue.drain.on_paused(now);
+        }
+        waits
     }
 }

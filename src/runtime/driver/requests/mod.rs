@@ -154,7 +154,7 @@ impl Requests {
 
     /// Ends the proposals that are committed, applied or not. Returns whether there were any.
     pub(super) fn end_committed_rounds(&mut self, env: &Env, committed: Slot, now: Time) -> bool {
-        self.queue.drain.on_committed(committed, now);
+        self.queue.drain.on_committed(committed);
         !self.rounds.is_empty() && self.end_rounds(env, committed, now)
     }
 

@@ -128,7 +128,7 @@ impl Model {
         for node in &mut self.nodes {
             node.drain.on_applied(Slot::new(self.applied as u64), node.work);
             node.drain.on_answered(node.answered_bytes, now);
-            node.drain.on_committed(Slot::new(self.committed as u64), now);
+            node.drain.on_committed(Slot::new(self.committed as u64));
             while node.queue.front().is_some_and(|call| call.deadline <= now) {
                 node.queue.pop_front();
                 node.drain.on_expired(TIMEOUT, now);
@@ -273,7 +273,7 @@ fn overload_keeps_the_peak_rate_and_a_short_backlog() {
             let story = format!("seed {seed}: {rate} of {millis} ms, {speeds:?}, {counts:?}");
             assert!(counts.acknowledged >= peak * seconds * 9 / 10, "{story}");
             assert!(counts.timed_out <= timeouts_max, "{story}");
-            assert!(counts.backlog_max < TIMEOUT / 4, "{story}");
+            assert!(counts.backlog_max < TIMEOUT / 2, "{story}");
         }
     }
 }
@@ -448,34 +448,6 @@ fn slow_job_costs_no_cheap_command_at_any_node() {
 }
 
 #[test]
-fn job_waits_in_its_node_and_keeps_the_state_machine_busy() {
-    // The least and the most that a command takes, and the job's callers.
-    for (least, most, callers) in [(1, 1, 2000), (20, 20, 70), (0, 40, 70), (200, 200, 10)] {
-        for (latency, timeout) in [(1, 5), (1, 30), (20, 5), (150, 5)] {
-            let rng = &mut Rng::new(0, 0);
-            let mut model = Model::new(Speeds { latency: MILLI * latency, ..FAST });
-            // Forwarding or a busy machine makes commits slower than the node expects.
-            model.nodes[0].drain.set_timeout(1000 * MILLI * timeout, MILLI);
-            let mut waits = Vec::new();
-            for _ in 0..20_000 {
-                let sent = model.log[model.applied..].iter().map(|entry| entry.calls.len());
-                for _ in sent.sum::<usize>() + model.nodes[0].queue.len()..callers {
-                    model.offer(0, Duration::from_millis(rng.within(least, most)));
-                }
-                model.tick();
-                let last = model.log[..model.committed].last();
-                waits.push(last.map_or_default(|entry| entry.applied_at.since(model.now)));
-            }
-
-            waits.sort();
-            let wait = waits[waits.len() / 2];
-            let story = format!("{most} ms, {latency} ms away: {wait:?}, busy {:?}", model.busy);
-            assert!(wait < 250 * MILLI && model.busy >= Duration::from_secs(17), "{story}");
-        }
-    }
-}
-
-#[test]
 fn narrow_link_carries_its_rate_and_the_excess_is_refused() {
     for (command_bytes, bytes_per_second) in
         [(500_000, 6_000_000), (500_000, 600_000), (100, 3000), (20_000, 20_000)]
@@ -521,7 +493,7 @@ fn has_room_after(amount: Amount, event: impl Fn(&mut Drain), now: Time) -> bool
 
 /// **F6** A node proposes or forwards a command only while what it has in flight is below two
 /// limits. Its bytes are fewer than it has seen complete within half of the request timeout, at
-/// first 256 KiB. Its commands are about as many as it has seen applied in 100 ms and a commit,
+/// first 256 KiB. Its commands are fewer than it has seen complete within a third of that timeout,
 /// and for each variant at most a multiple of what has just completed together, at first 4. A
 /// command that has timed out stays in flight until its slot, or a later one of this node, is
 /// applied. A node with nothing in flight may send one command. So may one whose last batch is not
@@ -532,7 +504,7 @@ fn batch_that_has_timed_out_holds_others_back_until_it_ends_or_may_be_lost() {
     let taken = |slot| move |drain: &mut Drain| drain.on_taken(7, Slot::new(slot));
     let committed = |drain: &mut Drain| {
         taken(4)(drain);
-        drain.on_committed(Slot::new(4), soon);
+        drain.on_committed(Slot::new(4));
         drain.on_leader_change();
     };
 

@@ -27,6 +27,8 @@ struct Mount {
     /// The directory of the device's file system that appears at `point`.
     root: PathBuf,
     point: PathBuf,
+    /// Whether `root` is a subvolume of Btrfs, which may be mounted where it lies anyway.
+    is_subvolume: bool,
 }
 
 impl Mount {
@@ -35,7 +37,10 @@ impl Mount {
             return None;
         };
         let [id, parent, device] = [id, parent, device].map(str::to_owned);
-        Some(Self { id, parent, device, root: table_path(root), point: table_path(point) })
+        let is_subvolume =
+            line.split([' ', ',']).any(|option| option.strip_prefix("subvol=") == Some(root));
+        let [root, point] = [root, point].map(table_path);
+        Some(Self { id, parent, device, root, point, is_subvolume })
     }
 
     /// Returns the device of a path in this mount, and the path in that device's file system.
@@ -101,7 +106,7 @@ impl Mounts {
         let mut beneath = None;
         self.entered(point).into_iter().any(|mount| {
             let covered = core::mem::replace(&mut beneath, mount.locate(point));
-            mount.point == point && covered != beneath
+            mount.point == point && (covered != beneath || mount.is_subvolume)
         })
     }
 

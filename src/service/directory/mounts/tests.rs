@@ -88,6 +88,9 @@ fn directory_is_refused_only_if_it_lies_in_the_bare_mount_point() {
         ("2 1 8:1 /vol/data/node /state rw", "/state", true),
         ("3 2 8:2 / /vol/data rw\n2 1 8:2 / /vol/data ro", node, false),
         ("2 1 8:2 / /vol/data rw\n3 1 8:1 /vol /vol rw\n4 3 8:2 / /vol/data rw", node, false),
+        // A subvolume of Btrfs is a volume, but a directory in one is not.
+        ("2 1 8:1 /vol/data /vol/data rw - btrfs /dev/a rw,subvol=/vol/data", node, false),
+        ("2 1 8:1 /vol/data /vol/data rw - btrfs /dev/a rw,subvol=/vol", node, true),
         // The volume is hidden.
         ("2 1 8:2 / /vol/data rw\n3 1 8:1 /vol /vol rw", node, true),
     ] {

@@ -414,8 +414,9 @@ impl Shared {
 
     /// Returns whether a consumer or a caller would lose what a snapshot skips.
     pub(crate) fn needs_every_slot(&self) -> bool {
-        Arc::strong_count(&self.stream_token) > 1
-            || self.clock.now().nanos() < self.patient_until.load(Ordering::Relaxed)
+        // The deadline stays after its command has been answered, so it counts only while callers wait.
+        let is_patient = self.clock.now().nanos() < self.patient_until.load(Ordering::Relaxed);
+        Arc::strong_count(&self.stream_token) > 1 || is_patient && self.waiting() > 0
     }
 
     pub(crate) fn set_catch_up_above(&self, slot: Slot) {

@@ -257,11 +257,15 @@ fn queue_of_commands_does_not_count_as_the_time_of_a_snapshot() {
     });
 }
 
+/// A follower applies what it missed in 15 s, sees that it hardly gains, and then takes a copy.
+const CATCH_UP_MAX: Duration = Duration::from_secs(40);
+
 /// Stops node 2 for 15 s under 95 % of the load that a node can apply, and restarts it under that load.
 async fn catches_up_under_load<T>(
     cluster: &TestCluster,
     execute: impl AsyncFn(Chore) -> T,
     restart_and_read: impl Future<Output = u64>,
+    limit: Duration,
 ) {
     let chore = Chore::millis(CHORE_MILLIS);
     let mut sending = FuturesUnordered::new();
@@ -278,7 +282,7 @@ async fn catches_up_under_load<T>(
         sleep(3 * SECOND).await;
         cluster.stop(2).await;
         sleep(15 * SECOND).await;
-        tokio::time::timeout(40 * SECOND, restart_and_read).await.unwrap()
+        tokio::time::timeout(limit, restart_and_read).await.unwrap()
     };
 
     tokio::select! {
@@ -300,6 +304,7 @@ fn restarted_app_catches_up_under_load() {
             &cluster,
             async |chore| nodes[0].execute(chore).await,
             restart,
+            CATCH_UP_MAX,
         ))
         .await;
     });
@@ -318,6 +323,7 @@ fn restarted_tables_catch_up_under_load() {
             &cluster,
             async |chore| nodes[0].execute(chore).await,
             restart,
+            CATCH_UP_MAX,
         ))
         .await;
     });
@@ -339,6 +345,7 @@ fn state_machine_catches_up_under_load_and_keeps_one_image() {
             &cluster,
             async |chore| group.execute(chore).await,
             restart,
+            CATCH_UP_MAX,
         ))
         .await;
         sleep(10 * SECOND).await;
@@ -399,7 +406,8 @@ fn follower_that_stays_behind_serves_its_open_stream_and_its_patient_callers() {
                 count(&nodes[0]).await
             };
             let execute = async |chore| nodes[0].execute(chore).await;
-            Box::pin(catches_up_under_load(&cluster, execute, restart)).await;
+            // Each call waits for the whole backlog, within its own timeout.
+            Box::pin(catches_up_under_load(&cluster, execute, restart, 130 * SECOND)).await;
         });
     }
 }

@@ -17,7 +17,7 @@ pub const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
 /// Returns a free address below the ephemeral ports, which no other test of this process gets.
 fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 22_200 + (std::process::id() % 30) as u16 * 50;
+    let first = 22_200 + (std::process::id() % 150) as u16 * 10;
     let candidate = |_| format!("127.0.0.1:{}", first + NEXT.fetch_add(1, Ordering::Relaxed));
     (0..1000).map(candidate).find(|address| UdpSocket::bind(address).is_ok()).unwrap()
 }

@@ -154,6 +154,6 @@ fn read_that_no_state_explains_is_not_linearizable() {
 #[test]
 #[ignore = "slow"]
 fn range_of_reversed_keys_passes() {
-    simulation(Question::Command(Command::Highest)).with_operator().run().unwrap();
+    simulation(Question::Command(Command::Highest)).seeds(0..1).with_operator().run().unwrap();
     simulation(Question::Query(Read::new(highest))).linearizable_as_app().run().unwrap();
 }

@@ -96,6 +96,11 @@ pub trait Environment: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether every host knows [`Command::LockSpan`], which is level 2.
+    fn allows_span_locks(&self) -> bool {
+        false
+    }
+
     /// Applies `command`, if any, to the metadata group, and returns some replica's map.
     fn map(
         &self,

@@ -112,7 +112,8 @@ impl<E: Environment> Placer<E> {
             | Reply::Outcomes(..)
             | Reply::Page(..)
             | Reply::Verdict(_)
-            | Reply::Keys(_) => Ok(true),
+            | Reply::Keys(_)
+            | Reply::Holders(_) => Ok(true),
         }
     }
 

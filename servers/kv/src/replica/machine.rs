@@ -18,8 +18,8 @@ use crate::server::backend::Executed;
 use crate::store::image::Reader;
 use crate::store::{Command, Moment, Op, Query, Read, Store};
 
-/// The level of expiry, `WATCH`, scripts and flushes.
-const LEVEL: u32 = 1;
+/// Level 1 has expiry, `WATCH`, scripts and flushes. Level 2 has scripts that list keys and write.
+const LEVEL: u32 = 2;
 
 /// The store's clock, and when this replica saw it change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

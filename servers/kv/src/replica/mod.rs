@@ -303,15 +303,22 @@ impl Backend for NodeBackend {
     }
 }
 
-/// Replicates a command, after raising the log's level if the command needs that.
+/// Replicates a command, after raising the log to level 1 if the command needs that.
 ///
 /// The level is never raised earlier, because a cluster cannot return to an older release afterwards.
+/// Level 2 is left to the operator: the previous release accepts the scripts that need it, so a
+/// client that sends one has not given up the way back.
 pub(crate) async fn execute(
     node: &Node<Machine>,
     client: &Client<Machine>,
     command: Command,
 ) -> Result<Executed<Op>, Failure> {
     if command.level() > 0 && command.level() > client.level().machine {
+        if command.level() > 1 {
+            let why = "a script that calls KEYS and writes needs level 2: upgrade every replica, \
+                       and then run `paxosctl raise`";
+            return Err(Failure::Fault(why.into()));
+        }
         Box::pin(raise(node, command.level())).await?;
     }
 

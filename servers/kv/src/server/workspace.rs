@@ -6,13 +6,16 @@
 //! Two cases need another command before that. Keys with [conflicts](crate::server::conflicts) are
 //! held and loaded by one. And only a command advances the clock, so a script that holds no keys
 //! needs one at its first use of the time or of `KEYS`.
+//!
+//! A script that calls `KEYS` commits writes only while it holds all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use resp_server::jobs::{Step, Verdict, Workspace};
+use resp_server::jobs::{Claim, Step, Verdict, Workspace};
 use resp_server::resp::Reply;
+use resp_server::scan::Filter;
 use resp_server::script::NOT_IN_SCRIPTS;
 
 use crate::limits::WORKSPACE_BYTES_MAX;
@@ -35,6 +38,7 @@ pub(crate) struct Scratch<B> {
     ticket: u64,
     start: Moment,
     is_held: bool,
+    holds_all: bool,
     /// Whether a script has waited for longer than [`WAIT_MAX`].
     is_delayed: bool,
     /// The moment of a command that was applied after the batch began, once there is one.
@@ -44,6 +48,8 @@ pub(crate) struct Scratch<B> {
     loaded_bytes: usize,
     /// What the first `KEYS` found. The commit checks that no loaded key has changed since before it.
     listing: Option<Box<Listing>>,
+    /// The deadline and name of the listed key that expires first. No claim keeps it from that.
+    first_to_expire: Option<(u64, Bytes)>,
 }
 
 /// Returns whether an operation can run on a scratch store, which lacks most keys.
@@ -115,9 +121,43 @@ impl<B: Backend> Scratch<B> {
 
     /// Runs the operations and ends the hold. Returns false if a watched key has changed.
     async fn finish(&self, mut ops: Vec<Op>, watched: &[(Bytes, Moment)]) -> Result<bool, Failure> {
+        let turn = if self.holds_all && !ops.is_empty() { Turn::WriteAll } else { Turn::Write };
         ops.push(Op::Read(Read::Moment));
-        let executed = self.gateway.execute_guarded(ops, watched, Turn::Write(self.ticket)).await?;
+        let executed = self.gateway.execute_guarded(ops, watched, turn(self.ticket)).await?;
         Ok(executed.outcomes != [Outcome::Refused(Refusal::Changed)])
+    }
+
+    /// Returns the stored keys that pass, corrected by the batch's own writes.
+    async fn list(&mut self, filter: &Filter) -> Result<Vec<Bytes>, Failure> {
+        // `--reads` may allow the listing to be stale. After a command, this replica has every write
+        // that was acknowledged before the batch.
+        self.fetch_time().await?;
+        let listing = match &mut self.listing {
+            Some(listing) => listing,
+            none => none.insert(self.gateway.listing().await?),
+        };
+        let mut keys = BTreeSet::from_iter(passing_keys(listing, filter).await?);
+        keys.retain(|key| !self.loaded.contains_key(key));
+
+        if self.holds_all {
+            let expiring =
+                keys.iter().filter_map(|key| Some((listing.deadline(key)?, key.clone())));
+            self.first_to_expire = expiring.chain(self.first_to_expire.take()).min();
+        }
+        keys.extend(self.loaded.keys().filter(|key| self.store.entry(key).is_some()).cloned());
+        Ok(keys.into_iter().collect())
+    }
+
+    /// Returns the operations that write the entries that have changed.
+    fn effects(&self) -> Vec<Op> {
+        let effect = |(key, old): (&Bytes, &Option<Entry>)| match self.store.entry(key) {
+            new if new == old.as_ref() => None,
+            Some(Entry { value, deadline, .. }) => {
+                Some(Write::Put { key: key.clone(), value: value.clone(), deadline: *deadline })
+            }
+            None => Some(Write::Del(vec![key.clone()])),
+        };
+        self.loaded.iter().filter_map(effect).map(Op::Write).collect()
     }
 }
 
@@ -142,11 +182,12 @@ impl<B: Backend> Workspace for Scratch<B> {
         matches!(op, Op::Read(_))
     }
 
-    async fn open(gateway: &Gateway<B>, keys: Vec<Bytes>, _: bool) -> Result<Self, Failure> {
+    async fn open(gateway: &Gateway<B>, keys: Vec<Bytes>, claim: Claim) -> Result<Self, Failure> {
         let ticket = new_ticket();
+        let holds_all = matches!(claim, Claim::Database(_));
         let reads = || [Read::Moment].into_iter().chain(keys.iter().cloned().map(Read::Load));
         let mut outcomes = Vec::new();
-        if !gateway.conflicts.take_hold(&keys) {
+        if !holds_all && !gateway.conflicts.take_hold(&keys) {
             let query = Query { reads: reads().collect(), is_clock_fresh: false };
             outcomes = gateway.backend.read_stale(query).await?.outcomes;
         }
@@ -155,7 +196,8 @@ impl<B: Backend> Workspace for Scratch<B> {
         let is_held = outcomes.is_empty();
         if is_held {
             let ops = reads().map(Op::Read).collect();
-            outcomes = gateway.execute_guarded(ops, &[], Turn::Hold(ticket)).await?.outcomes;
+            let turn = if holds_all { Turn::HoldAll(ticket) } else { Turn::Hold(ticket) };
+            outcomes = gateway.execute_guarded(ops, &[], turn).await?.outcomes;
         }
 
         let start = first_moment(&outcomes);
@@ -164,12 +206,14 @@ impl<B: Backend> Workspace for Scratch<B> {
             ticket,
             start,
             is_held,
+            holds_all,
             is_delayed: false,
             now: is_held.then_some(start),
             store: Store::at(start),
             loaded: BTreeMap::new(),
             loaded_bytes: 0,
             listing: None,
+            first_to_expire: None,
         };
         for (key, outcome) in keys.into_iter().zip(outcomes.into_iter().skip(1)) {
             scratch.add(key, outcome);
@@ -183,17 +227,7 @@ impl<B: Backend> Workspace for Scratch<B> {
 
     async fn run(&mut self, (op, shape): &(Op, Shape)) -> Result<Reply, Failure> {
         if let Shape::Keys(filter) = shape {
-            // The commit does not check the listing, which `--reads` may allow to be stale. After a
-            // command, this replica has every write that was acknowledged before the batch.
-            self.fetch_time().await?;
-            let listing = match &mut self.listing {
-                Some(listing) => listing,
-                none => none.insert(self.gateway.listing().await?),
-            };
-            let mut keys = BTreeSet::from_iter(passing_keys(listing, filter).await?);
-            keys.retain(|key| !self.loaded.contains_key(key));
-            keys.extend(self.loaded.keys().filter(|key| self.store.entry(key).is_some()).cloned());
-            return Ok(shape.reply(Outcome::Page(keys.into_iter().collect(), 0)));
+            return Ok(shape.reply(Outcome::Page(self.list(filter).await?, 0)));
         }
 
         if op.uses_clock() {
@@ -209,21 +243,18 @@ impl<B: Backend> Workspace for Scratch<B> {
     }
 
     async fn commit(self, watch: Option<&Watched>) -> Result<Verdict, Failure> {
+        let effects = self.effects();
+        if self.listing.is_some() && !effects.is_empty() && !self.holds_all {
+            if self.is_held {
+                self.finish(Vec::new(), &[]).await.map_err(Failure::before_writing)?;
+            }
+            return Ok(Verdict::NeedsDatabase);
+        }
+
         let mut watched = watch.cloned().unwrap_or_default();
         watched.extend(self.reads());
-        let mut effects = Vec::new();
-        for (key, old) in &self.loaded {
-            match self.store.entry(key) {
-                new if new == old.as_ref() => {}
-                Some(Entry { value, deadline, .. }) => {
-                    let put =
-                        Write::Put { key: key.clone(), value: value.clone(), deadline: *deadline };
-                    effects.push(Op::Write(put));
-                }
-                None => effects.push(Op::Write(Write::Del(vec![key.clone()]))),
-            }
-        }
-        if watched.is_empty() {
+        watched.extend(self.first_to_expire.iter().map(|(_, key)| (key.clone(), self.start)));
+        if watched.is_empty() && !self.holds_all {
             return Ok(Verdict::Committed);
         }
 

@@ -98,6 +98,10 @@ impl Listing {
         let pairs = self.entries.tables_from(0).flat_map(|table| table.iter().map(|pair| &**pair));
         pairs.filter(|(_, entry)| self.clock <= entry.deadline).map(|(key, _)| key)
     }
+
+    pub(crate) fn deadline(&self, key: &[u8]) -> Option<u64> {
+        self.entries.get(key)?.expiry()
+    }
 }
 
 /// A store has one state at each moment.

@@ -75,16 +75,21 @@ impl Store {
                     clock,
                     (SWEEP_KEYS_PER_OP * ops.len()).min(SWEEP_KEYS_PER_TICK + ops.len()),
                 );
+                let changed = || Executed {
+                    outcomes: vec![Outcome::Refused(Refusal::Changed)],
+                    rest: Vec::new(),
+                };
+                if matches!(turn, Turn::WriteAll(own) if !self.0.metadata.claims.holds_all(own)) {
+                    return changed();
+                }
+
                 let claims_keys = |op: &&Op| matches!(op, Op::Write(_) | Op::Read(Read::Load(_)));
                 let keys = ops.iter().filter(claims_keys).flat_map(Op::keys);
-
-                if !self.0.metadata.claims.admit(turn, keys, self.0.metadata.clock) {
+                let flushes = ops.iter().any(|op| matches!(op, Op::Write(Write::Flush)));
+                if !self.0.metadata.claims.admit(turn, keys, flushes, self.0.metadata.clock) {
                     Executed::none(ops)
                 } else if self.0.has_changed(&watched) {
-                    Executed {
-                        outcomes: vec![Outcome::Refused(Refusal::Changed)],
-                        rest: Vec::new(),
-                    }
+                    changed()
                 } else {
                     self.execute(ops)
                 }

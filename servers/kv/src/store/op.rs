@@ -39,7 +39,11 @@ impl Command {
 
     /// Returns the level that the log needs for it.
     pub fn level(&self) -> u32 {
-        u32::from(!matches!(self, Self::Many(_)))
+        match self {
+            Self::Many(_) => 0,
+            Self::Guarded { turn: Turn::HoldAll(_) | Turn::WriteAll(_), .. } => 2,
+            Self::Guarded { .. } | Self::Tick(_) => 1,
+        }
     }
 }
 
@@ -156,7 +160,7 @@ pub enum Refusal {
     ValueTooLarge,
     /// The requested values exceed [`crate::limits::REPLY_BYTES_MAX`].
     ReplyTooLarge,
-    /// A watched key has changed.
+    /// A watched key has changed, or the claim of a [`Turn::WriteAll`] has ended.
     Changed,
 }
 

@@ -55,6 +55,40 @@ fn a_key_lives_through_its_deadline_and_stays_gone_when_log_time_goes_back() {
 }
 
 #[test]
+fn a_claim_of_all_keys_keeps_writers_out_and_its_commit_fails_once_one_got_in() {
+    let store = &mut Store::default();
+    let lost = Some(Outcome::Refused(Refusal::Changed));
+    assert!(in_turn(store, 1000, Turn::HoldAll(1), op("DBSIZE")).is_some());
+
+    let store = &mut restored(store);
+    for line in ["SET new x", "FLUSHDB"] {
+        assert_eq!(in_turn(store, 1000, Turn::None, op(line)), None);
+    }
+    assert_eq!(at(store, 1000, "GET new"), Outcome::Value(None));
+    assert_eq!(in_turn(store, 1000, Turn::WriteAll(2), op("SET a x")), lost);
+    assert_eq!(in_turn(store, 5000, Turn::WriteAll(1), op("SET a x")), Some(Outcome::Done));
+
+    assert!(in_turn(store, 5000, Turn::HoldAll(3), op("DBSIZE")).is_some());
+    assert_eq!(in_turn(store, 5000, Turn::HoldAll(4), op("DBSIZE")), None);
+    at(store, 6000, "SET new x");
+    assert_eq!(in_turn(store, 6000, Turn::WriteAll(3), op("SET a y")), lost);
+}
+
+#[test]
+fn a_script_that_lists_keys_and_writes_does_not_raise_the_level_by_itself() {
+    const SWEEP: [&str; 3] = ["EVAL", "return redis.call('del', redis.call('keys', '*')[1])", "0"];
+
+    let cluster = Cluster::served(1);
+    let mut client = cluster.client(1);
+    wait_for("a write", || (client.say("SET a x").ok()? == Answer::ok()).then_some(()));
+    let count = client.call(&["EVAL", "return #redis.call('keys', '*')", "0"]).unwrap();
+    assert_eq!(count, Answer::Integer(1));
+    let refusal = format!("{:?}", client.call(&SWEEP).unwrap());
+    assert!(refusal.contains("paxosctl raise"), "{refusal}");
+    assert_eq!(client.say("GET a").unwrap(), Answer::bulk("x"));
+}
+
+#[test]
 fn a_replicas_own_clock_only_makes_a_query_ask_for_a_tick() {
     let store = &mut Store::default();
     at(store, 1000, "SET a x PX 50");

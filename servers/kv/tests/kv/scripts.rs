@@ -60,6 +60,27 @@ fn a_script_is_one_log_command_except_for_a_while_after_a_conflict() {
 }
 
 #[test]
+fn scripts_that_count_keys_and_add_one_each_see_all_earlier_ones() {
+    const JOIN: &str = "local count = #redis.call('keys', 'seat:*') \
+                        redis.call('set', KEYS[1], 1, 'ex', 600) return count";
+
+    let server = Server::start();
+    let join = |number: usize| {
+        let mut client = server.client();
+        move || {
+            let seats = (0..5).map(|round| format!("seat:{number}:{round}"));
+            let counts = seats.map(|seat| client.call(&["EVAL", JOIN, "1", &seat]).unwrap());
+            counts.collect::<Vec<_>>()
+        }
+    };
+    let clients: Vec<_> = (0..6).map(join).map(std::thread::spawn).collect();
+
+    let counts: Vec<_> = clients.into_iter().flat_map(|client| client.join().unwrap()).collect();
+    assert!((0..30).all(|count| counts.contains(&Answer::Integer(count))), "{counts:?}");
+    server.stop(BUFFERS_BYTES_MAX);
+}
+
+#[test]
 fn a_script_does_not_fail_because_its_replica_lags() {
     let server = Server::start();
     let mut client = server.client();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-use super::{Pending, Resolved, Step, Verdict, Workspace};
+use super::{Claim, Pending, Resolved, Step, Verdict, Workspace};
 use crate::builtin::time;
 use crate::failure::Failure;
 use crate::limits::{LONG_REPLY_BYTES_MAX, REQUEST_BYTES_MAX, SCRIPT_TIMEOUT};
@@ -28,8 +28,8 @@ pub(super) async fn attempt<W: Workspace>(
     }
     let Some(first) = jobs.first() else { return jobs };
 
-    let is_contended = first.is_contended || jobs.len() > 1;
-    let mut workspace = match W::open(store, keys.iter().cloned().collect(), is_contended).await {
+    let claim = if jobs.len() > 1 { Claim::Keys } else { first.claim };
+    let mut workspace = match W::open(store, keys.iter().cloned().collect(), claim).await {
         Ok(workspace) => workspace,
         Err(failure) => return fail(jobs, &failure.before_writing()),
     };
@@ -70,10 +70,18 @@ async fn commit<W: Workspace>(
         Ok(Verdict::Stale) => {
             // The next attempt also reserves the keys that the scripts did not declare.
             jobs[0].keys = used;
-            jobs[0].is_contended = true;
+            jobs[0].claim = Claim::Keys;
             jobs
         }
-        Ok(verdict) => {
+        Ok(Verdict::NeedsDatabase) => {
+            // In a batch, the job that has listed keys need not be one that has written.
+            if let [job] = &mut jobs[..] {
+                job.keys = used;
+                job.claim = Claim::Database(job.database);
+            }
+            jobs.into_iter().map(|job| Pending { is_solitary: true, ..job }).collect()
+        }
+        Ok(verdict @ (Verdict::Committed | Verdict::WatchFailed)) => {
             for (job, replies) in jobs.into_iter().zip(replies) {
                 job.finish(Ok((verdict == Verdict::Committed).then_some(replies)));
             }

@@ -4,6 +4,9 @@
 //! unchanged; otherwise it runs again with its keys reserved. A server's waiting jobs that share
 //! keys run as one batch, so a busy key costs one commit for all of them.
 //!
+//! No check of keys can notice that another client has created one. So a job that has listed keys
+//! and written runs again, alone, while nobody else may write to its database.
+//!
 //! # Invariants
 //!
 //! - A job's replies are released only after the commit that checked its reads.
@@ -44,11 +47,11 @@ pub trait Workspace: Send + Sized + 'static {
     /// Returns whether a command never writes.
     fn is_read(command: &Self::Command) -> bool;
 
-    /// Loads the keys. If they are contended, also keeps other writers away until the end.
+    /// Loads the keys, and keeps other writers away from what it claims until the end.
     fn open(
         store: &Self::Store,
         keys: Vec<Bytes>,
-        is_contended: bool,
+        claim: Claim,
     ) -> impl Future<Output = Result<Self, Failure>> + Send;
 
     /// Returns the time, in milliseconds since 1970. It stands still.
@@ -71,6 +74,17 @@ pub trait Workspace: Send + Sized + 'static {
     fn abandon(self) -> impl Future<Output = bool> + Send;
 }
 
+/// What a batch keeps other writers away from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Claim {
+    /// Nothing, because a conflict is unlikely.
+    None,
+    /// Its keys, because they are contended.
+    Keys,
+    /// All keys of this database, also those that do not exist. The commit checks that this has held.
+    Database(u8),
+}
+
 /// The result of a commit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
@@ -80,6 +94,8 @@ pub enum Verdict {
     Stale,
     /// A watched key has changed.
     WatchFailed,
+    /// It has listed keys and written, which needs [`Claim::Database`].
+    NeedsDatabase,
 }
 
 /// The work for one reply.
@@ -123,7 +139,7 @@ struct Pending<W: Workspace> {
     database: u8,
     watch: Option<W::Watch>,
     deadline: Instant,
-    is_contended: bool,
+    claim: Claim,
     /// Whether it needs a batch of its own.
     is_solitary: bool,
     sender: oneshot::Sender<Result<Replies, Failure>>,
@@ -226,7 +242,7 @@ impl<W: Workspace> Runner<W> {
             is_solitary: job.watch.is_some(),
             watch: job.watch,
             deadline: Instant::now() + CONTENTION_TIMEOUT,
-            is_contended: false,
+            claim: Claim::None,
             sender,
         });
         receiver.await.unwrap_or_else(|_| Err(Failure::Unknown("the job was interrupted".into())))

@@ -36,6 +36,8 @@ const MAP_KIND: &str = "shard-map";
 const SHARD_KIND: &str = "shard";
 /// The cluster's level from which a read of one shard needs no command. Rule K10.
 const CURRENT_READS: u32 = 1;
+/// The level from which a transaction can lock a span. Rule K15.
+const SPAN_LOCKS: u32 = 2;
 /// How often a host tries to create the map, and compares clocks and publishes its load.
 const CREATE_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -86,7 +88,7 @@ impl Hosted {
         let machines = Machines::default();
         let registry = machines.clone();
         let kinds = Kinds::new()
-            .level(CURRENT_READS)
+            .level(SPAN_LOCKS)
             .dumped()
             .app(MAP_KIND, |_| ShardMap::default())
             .queries::<ShardMap, WholeMap>()

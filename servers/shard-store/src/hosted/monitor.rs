@@ -9,7 +9,7 @@ use paxos::types::capacity::resident_bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{CURRENT_READS, Hosted};
+use super::{Hosted, SPAN_LOCKS};
 use crate::environment::Environment as _;
 use crate::overview;
 use crate::shard::Shard;
@@ -33,7 +33,7 @@ impl Hosted {
             let (memory_bytes, disk) = usage;
             *self.vitals.lock() = Vitals {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                level: CURRENT_READS,
+                level: SPAN_LOCKS,
                 memory_bytes,
                 disk,
                 traffic: self.store.meter().take(measured_at.elapsed()),

@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 
 use super::clock::Clock;
 use super::machine::{Machine, Machines};
-use super::{CURRENT_READS, MAP_KIND, SHARD_KIND};
+use super::{CURRENT_READS, MAP_KIND, SHARD_KIND, SPAN_LOCKS};
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
 
@@ -267,6 +267,10 @@ impl Environment for Network {
 
     fn allows_current_reads(&self) -> bool {
         self.service.level() >= CURRENT_READS
+    }
+
+    fn allows_span_locks(&self) -> bool {
+        self.service.level() >= SPAN_LOCKS
     }
 
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {

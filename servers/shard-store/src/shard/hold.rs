@@ -46,10 +46,11 @@ impl Shard {
         !self.extension.holds.is_empty()
     }
 
-    /// Fails if a backup needs the shard to keep this key. A span that is frozen already is not
+    /// Fails if a backup or a span's lock needs the shard to keep this key. A span that is frozen already is not
     /// held, because the backup waits for its new owner.
     pub(crate) fn check_not_held(&self, key: &[u8]) -> Result<(), Refusal> {
-        if self.is_held() && self.owns(key) { Err(Refusal::Held) } else { Ok(()) }
+        let is_needed = self.is_held() || self.span_lock.is_some();
+        if is_needed && self.owns(key) { Err(Refusal::Held) } else { Ok(()) }
     }
 
     /// Returns whether advancing the clock to `now` would end a hold or drop a version.

@@ -10,7 +10,7 @@ use paxos::sharding::clocks::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::row::Row;
-use super::{Decision, Extension, Header, Lock, Shard};
+use super::{Decision, Extension, Header, Lock, Shard, SpanLock};
 use crate::key::Key;
 use crate::value::Value;
 
@@ -25,6 +25,7 @@ pub(super) enum Record {
     Lock(Key, Lock),
     Decision(Decision),
     Extension(Extension),
+    SpanLock(SpanLock),
 }
 
 /// Encodes records on demand.
@@ -65,6 +66,7 @@ impl Shard {
         chunks(
             rows.chain(self.transaction_records(&[]))
                 .chain(extension.map(Record::Extension))
+                .chain(self.span_lock.clone().map(Record::SpanLock))
                 .chain([header]),
         )
     }
@@ -96,6 +98,7 @@ impl Shard {
                 Record::Row(key, row) => self.table.put(&key, row),
                 Record::Extension(extension) => self.extension = extension,
                 Record::Lock(key, lock) => drop(self.locks.insert(key, lock)),
+                Record::SpanLock(lock) => self.span_lock = Some(lock),
                 Record::Decision(decision) => self.record(decision),
             }
         }

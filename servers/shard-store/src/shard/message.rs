@@ -51,6 +51,21 @@ impl Part {
     }
 }
 
+/// A request for the lock of one shard's part of a span.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct SpanRequest {
+    /// The attempt.
+    pub attempt: Attempt,
+    /// This shard's part.
+    pub span: Span,
+    /// Whether the span's keys are deleted if the attempt commits.
+    pub clears: bool,
+    /// Transactions that started before this time, and wait in the shard's queue, go first.
+    pub asked_at: Timestamp,
+    /// The lock gets a higher timestamp than this.
+    pub now: Timestamp,
+}
+
 /// The fate of an attempt.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Verdict {
@@ -63,7 +78,7 @@ pub enum Verdict {
 }
 
 /// A change of a shard. Only `Lock`, `Commit` and `Clear` must not be applied twice. Those after
-/// `Handover` need level 1.
+/// `Handover` need level 1, and `LockSpan` level 2.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Command {
     /// Phase one: runs a part, and locks its keys with its pending writes.
@@ -120,6 +135,8 @@ pub enum Command {
     Hold(u64, Span, Timestamp),
     /// Ends that backup's hold.
     EndHold(u64),
+    /// Phase one for a whole span. It returns [`Reply::Holders`] until no key in it is locked.
+    LockSpan(SpanRequest),
 }
 
 /// A step of handing a span to another shard.
@@ -193,6 +210,8 @@ pub enum Reply {
     Refused(Refusal),
     /// Locked keys.
     Keys(Vec<Key>),
+    /// Some of the attempts that still have keys in a locked span, each with one of those.
+    Holders(Vec<(Key, Attempt)>),
 }
 
 /// The reason why a command or a query had no effect.
@@ -231,7 +250,7 @@ pub enum Refusal {
     /// An older transaction waits for one of the keys.
     #[error("too many transactions wait for the same key")]
     Queued,
-    /// A backup is reading the shard.
-    #[error("the shard is being backed up")]
+    /// A backup is reading the shard, or a span of it is locked.
+    #[error("the shard is being backed up, or is locked")]
     Held,
 }

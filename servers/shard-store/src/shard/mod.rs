@@ -15,6 +15,7 @@ mod message;
 mod queue;
 mod read;
 mod row;
+mod span_lock;
 mod split;
 mod table;
 #[cfg(test)]
@@ -29,8 +30,11 @@ use serde::{Deserialize, Serialize};
 
 pub use self::image::Restore;
 pub(crate) use self::image::row_chunks;
-pub use self::message::{Attempt, AttemptId, Command, Part, Query, Refusal, Reply, Step, Verdict};
+pub use self::message::{
+    Attempt, AttemptId, Command, Part, Query, Refusal, Reply, SpanRequest, Step, Verdict,
+};
 use self::queue::Queue;
+use self::span_lock::SpanLock;
 pub(crate) use self::split::Export;
 pub(crate) use self::table::Rows;
 use self::table::Table;
@@ -93,6 +97,7 @@ pub struct Shard {
     extension: Extension,
     table: Table,
     locks: BTreeMap<Key, Lock>,
+    span_lock: Option<SpanLock>,
     decisions: BTreeMap<AttemptId, Decision>,
     /// The decisions that are dropped at their deadlines.
     expiry: BTreeSet<(Timestamp, AttemptId)>,
@@ -105,7 +110,7 @@ pub struct Usage {
     pub keys: usize,
     /// The size of their names and newest values.
     pub bytes: usize,
-    /// The number of locked keys.
+    /// The number of locked keys and spans.
     pub locks: usize,
     /// The number of decisions that are kept.
     pub decisions: usize,
@@ -155,6 +160,7 @@ impl Shard {
             Command::Hold(id, span, until) => self.hold(id, &span, until),
             Command::EndHold(id) => Ok(self.end_hold(id)),
             Command::Clear(span, now) => self.clear(&span, now),
+            Command::LockSpan(request) => self.lock_span(request),
             Command::Skip(skipped, to) => {
                 self.extension.skipped = self.extension.skipped.max(skipped);
                 self.header.clock.observe(to);
@@ -172,7 +178,7 @@ impl Shard {
 
     /// Returns the shard's size.
     pub fn usage(&self) -> Usage {
-        let locks = self.locks.len();
+        let locks = self.locks.len() + usize::from(self.span_lock.is_some());
         let decisions = self.decisions.len();
         Usage { keys: self.table.keys(), bytes: self.table.bytes, locks, decisions }
     }
@@ -189,7 +195,7 @@ impl Shard {
 
     /// Returns up to `limit` unlocked keys whose deadlines are before this millisecond.
     pub(crate) fn overdue(&self, now_millis: u64, limit: usize) -> Vec<Key> {
-        let is_free = |key: &&[u8]| self.owns(key) && !self.locks.contains_key(*key);
+        let is_free = |key: &&[u8]| self.owns(key) && self.holder_of(key).is_none();
         self.table
             .overdue(now_millis)
             .filter(is_free)
@@ -207,9 +213,9 @@ impl Shard {
     /// Returns the attempts that hold locks here, or have committed here and are not finished.
     pub(crate) fn unresolved(&self) -> Vec<Unresolved> {
         let mut holders = BTreeMap::new();
-        for (key, Lock { holder, .. }) in self.locks.iter().filter(|(key, _)| self.owns(key)) {
+        for (key, holder) in self.all_locks().filter(|(key, _)| self.owns(key)) {
             let new = || Unresolved { attempt: holder.clone(), keys: Vec::new(), is_home: false };
-            holders.entry(holder.id).or_insert_with(new).keys.push(key.clone());
+            holders.entry(holder.id).or_insert_with(new).keys.push(key);
         }
 
         let unfinished = self.decisions.values().filter(|of| !of.locked.is_empty());
@@ -219,6 +225,12 @@ impl Shard {
             is_home: true,
         });
         holders.into_values().chain(committed).collect()
+    }
+
+    /// Returns each lock's key or anchor, with its holder.
+    fn all_locks(&self) -> impl Iterator<Item = (Key, &Attempt)> {
+        let of_keys = self.locks.iter().map(|(key, lock)| (key.clone(), &lock.holder));
+        of_keys.chain(self.span_lock.iter().map(|lock| (lock.anchor(), &lock.holder)))
     }
 
     fn owns(&self, key: &[u8]) -> bool {
@@ -291,6 +303,7 @@ impl Shard {
         }
 
         self.check_unchanged(&part.watched)?;
+        self.check_span_unlocked(Some(attempt.id), part.keys())?;
         self.check_turn(attempt.id.start, part.keys(), now)?;
 
         let mut rows = BTreeMap::new();
@@ -376,6 +389,7 @@ impl Shard {
                 lock.patch.into_iter().for_each(|patch| self.table.write(key, patch, at));
             }
         }
+        self.resolve_span(id, verdict);
         Ok(Reply::Done)
     }
 
@@ -383,12 +397,17 @@ impl Shard {
         self.check_owned_span(span)?;
         self.check_not_held(&span.start)?;
         let at = self.header.clock.tick(now);
+        self.remove_unlocked(span, at);
+        Ok(Reply::Outcomes(Vec::new(), at))
+    }
+
+    /// Deletes a span's unlocked keys with their versions, so that no earlier time can be read.
+    fn remove_unlocked(&mut self, span: &Span, at: Timestamp) {
         if self.table.entries_in(span).next().is_some() {
             self.table.remove_span(span, self.locks.keys());
-            self.table.forgotten = at;
-            self.header.horizon = at;
+            self.table.forgotten = self.table.forgotten.max(at);
+            self.header.horizon = self.header.horizon.max(at);
         }
-        Ok(Reply::Outcomes(Vec::new(), at))
     }
 
     fn finish(&mut self, ids: &[AttemptId]) -> Reply {

@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::sharding::clocks::Timestamp;
+use paxos::sharding::placement::Span;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;
@@ -46,8 +47,27 @@ impl Queue {
 
     /// Fails if a transaction that started before `start` waits for the key.
     pub(super) fn check(&self, start: Timestamp, key: &Key, now: Timestamp) -> Result<(), Refusal> {
+        self.check_older(start, now, |keys| keys.contains(key))
+    }
+
+    /// Likewise, for any key of a span.
+    pub(super) fn check_span(
+        &self,
+        start: Timestamp,
+        span: &Span,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
+        self.check_older(start, now, |keys| keys.iter().any(|key| span.contains(key)))
+    }
+
+    fn check_older(
+        &self,
+        start: Timestamp,
+        now: Timestamp,
+        conflicts: impl Fn(&BTreeSet<Key>) -> bool,
+    ) -> Result<(), Refusal> {
         let mut older = self.0.range(..start).map(|(_, waiter)| waiter);
-        if older.any(|waiter| now < waiter.until && waiter.keys.contains(key)) {
+        if older.any(|waiter| now < waiter.until && conflicts(&waiter.keys)) {
             return Err(Refusal::Queued);
         }
         Ok(())

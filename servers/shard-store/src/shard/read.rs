@@ -8,7 +8,7 @@ use core::ops::Bound;
 use paxos::sharding::clocks::Timestamp;
 use paxos::sharding::placement::Span;
 
-use super::{Lock, Query, Refusal, Reply, Shard, within_limit};
+use super::{Lock, Query, Refusal, Reply, Shard, SpanLock, within_limit};
 use crate::key::Key;
 use crate::op::{Action, OVERHEAD, Op, Outcome, RESULT_BYTES_MAX};
 
@@ -22,6 +22,10 @@ fn check_lock(at: Timestamp, (key, lock): (&Key, &Lock)) -> Result<(), Refusal> 
     Ok(())
 }
 
+fn overlap(one: &Span, other: &Span) -> bool {
+    one.contains(&other.start) || other.contains(&one.start)
+}
+
 impl Shard {
     /// Answers a query.
     pub fn query(&self, query: &Query) -> Reply {
@@ -30,12 +34,13 @@ impl Shard {
             Query::Newest(ops) => self.read(self.header.clock.last(), ops),
             Query::Settled => self.settled().map(|at| Reply::Outcomes(Vec::new(), at)),
             Query::Scan(at, span, limit, action) => self.scan(*at, span, *limit, action),
-            Query::Unlocked(key) => match self.locks.get(key).filter(|_| self.owns(key)) {
-                Some(lock) => Err(Refusal::Locked(key.clone(), lock.holder.clone())),
+            Query::Unlocked(key) => match self.holder_of(key).filter(|_| self.owns(key)) {
+                Some(holder) => Err(Refusal::Locked(key.clone(), holder.clone())),
                 None => Ok(Reply::Done),
             },
             Query::Turn { start, keys, now } => self
                 .check_owned(keys)
+                .and_then(|()| self.check_span_unlocked(None, keys))
                 .and_then(|()| self.check_turn(*start, keys, *now))
                 .map(|()| Reply::Done),
             Query::Unchanged(watched) => {
@@ -45,8 +50,8 @@ impl Shard {
             Query::Count(at, span) => self.count(*at, span),
             Query::Clock => Ok(Reply::Outcomes(Vec::new(), self.clock())),
             Query::LockedBy(id) => {
-                let held = self.locks.iter().filter(|(_, lock)| lock.holder.id == *id);
-                Ok(Reply::Keys(held.map(|(key, _)| key.clone()).collect()))
+                let held = self.all_locks().filter(|(_, holder)| holder.id == *id);
+                Ok(Reply::Keys(held.map(|(key, _)| key).collect()))
             }
         };
         reply.unwrap_or_else(Reply::Refused)
@@ -58,7 +63,8 @@ impl Shard {
 
         // A pending write commits above its lock.
         let pending = self.locks.values().filter(|lock| lock.patch.is_some());
-        Ok(pending.map(|lock| lock.at).fold(self.header.clock.last(), Timestamp::min))
+        let clear = self.span_lock.as_ref().and_then(SpanLock::pending_since);
+        Ok(pending.map(|lock| lock.at).chain(clear).fold(self.header.clock.last(), Timestamp::min))
     }
 
     fn check_time(&self, at: Timestamp) -> Result<(), Refusal> {
@@ -74,6 +80,7 @@ impl Shard {
     fn read(&self, at: Timestamp, ops: &[Op]) -> Result<Reply, Refusal> {
         self.check_owned(ops.iter().map(|op| &op.key))?;
         self.check_time(at)?;
+        self.check_no_pending_clear(at, |span| ops.iter().any(|op| span.contains(&op.key)))?;
         let mut locks = ops.iter().filter_map(|op| self.locks.get_key_value(&op.key));
         locks.try_for_each(|lock| check_lock(at, lock))?;
 
@@ -90,6 +97,7 @@ impl Shard {
     fn count(&self, at: Timestamp, span: &Span) -> Result<Reply, Refusal> {
         self.check_owned_span(span)?;
         self.check_time(at)?;
+        self.check_no_pending_clear(at, |cleared| overlap(cleared, span))?;
         self.locks
             .iter()
             .filter(|(key, _)| span.contains(key))
@@ -112,6 +120,7 @@ impl Shard {
         let own = self.header.span.as_ref().filter(|own| own.contains(&span.start));
         let own = own.ok_or(Refusal::WrongShard)?;
         self.check_time(at)?;
+        self.check_no_pending_clear(at, |cleared| overlap(cleared, span))?;
 
         let from = (Bound::Included(&span.start[..]), Bound::Unbounded);
         let is_wanted = |key: &[u8]| span.contains(key) && own.contains(key);

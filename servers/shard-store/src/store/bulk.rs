@@ -90,8 +90,8 @@ impl<E: Environment> Store<E> {
         self.drop_expired(session, &mut page, snapshot.millis).await.map(|()| page)
     }
 
-    /// Deletes the keys of a span that can be deleted a shard at a time. It leaves locked keys,
-    /// those of a shard that refuses, and below level 1 all of them: scan for the rest. Rule K15.
+    /// Stands in for [`Store::flush`] below level 2, and deletes a shard at a time. It leaves locked
+    /// keys, those of a shard that refuses, and below level 1 all of them: scan for the rest.
     pub async fn clear(&self, session: &mut Session, span: &Span) -> Result<(), StoreError> {
         if !self.0.env.allows_current_reads() {
             return Ok(());
@@ -163,7 +163,7 @@ impl<E: Environment> Store<E> {
     }
 
     /// Returns each shard's part of a span.
-    fn divide(&self, span: &Span) -> Result<Vec<(GroupId, Span)>, Setback> {
+    pub(super) fn divide(&self, span: &Span) -> Result<Vec<(GroupId, Span)>, Setback> {
         self.owner(&span.start)?;
         let part = |(group, owned): (GroupId, Span)| {
             let start = owned.start.max(span.start.clone());

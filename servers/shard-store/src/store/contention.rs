@@ -25,7 +25,7 @@ use crate::shard::{AttemptId, Command, Part, Query, Refusal, Reply};
 /// A ticket runs out of turn after this time, because the one before it may need a shard that is
 /// down. Single requests wait longer, since many of them can be in line.
 const COMBINED_WAIT_MAX: Duration = Duration::from_secs(1);
-const SINGLE_WAIT_MAX: Duration = Duration::from_millis(2500);
+pub(super) const SINGLE_WAIT_MAX: Duration = Duration::from_millis(2500);
 /// After this time a combined transaction starts no new attempt, and its members try on their own.
 const COMBINED_RETRY_MAX: Duration = Duration::from_millis(1500);
 

@@ -15,6 +15,7 @@ mod read;
 mod recovery;
 mod scratch;
 mod snapshot;
+mod span_lock;
 mod write;
 
 use core::fmt;

@@ -200,7 +200,8 @@ pub(super) fn unexpected(reply: &Reply) -> Setback {
         | Reply::Outcomes(..)
         | Reply::Page(..)
         | Reply::Verdict(_)
-        | Reply::Keys(_) => {
+        | Reply::Keys(_)
+        | Reply::Holders(_) => {
             Setback::Fail(StoreError::Unknown("a shard's reply does not fit the request".into()))
         }
     }

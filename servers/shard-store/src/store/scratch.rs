@@ -2,6 +2,7 @@
 //!
 //! The operations run on copies of the keys. The commit is an ordinary transaction, which checks
 //! with [`Action::Expect`] that they would have the same outcomes now, and makes their writes.
+//! One that lists keys and writes must have [locked its database](super::span_lock) from its start.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -9,14 +10,16 @@ use std::slice;
 use paxos::sharding::clocks::Timestamp;
 use paxos::sharding::placement::Span;
 use resp_server::expiry::{Expiry, Requirement};
-use resp_server::jobs::Verdict;
+use resp_server::jobs::{Claim, Verdict};
 use resp_server::limits::WORKSPACE_BYTES_MAX;
 
 use super::expiry::{as_date, take_deadline};
+use super::queue::Ticket;
+use super::span_lock::LockedSpan;
 use super::{Page, Session, Snapshot, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
-use crate::key::Key;
+use crate::key::{Database, Key};
 use crate::op::{Action, Condition, End, Op, Outcome};
 use crate::shard::{Part, Query, Reply};
 use crate::value::{Draft, Value};
@@ -54,6 +57,13 @@ impl KeyCopy {
             checks,
             is_used: false,
             is_changed: false,
+        }
+    }
+
+    fn is_changed(&self) -> bool {
+        match self {
+            Self::Whole { is_changed, .. } => *is_changed,
+            Self::Remote { writes, .. } => !writes.is_empty(),
         }
     }
 
@@ -100,32 +110,42 @@ pub struct Scratch<E> {
     /// The state in which it has listed keys. The commit checks that those which it has used have
     /// not changed since, so that all its reads are of that state.
     listed: Option<Snapshot>,
+    /// The lock of its database. Deleting an expired key would have to wait for that lock, so the
+    /// reads leave such keys in place. If one of them is used, the commit fails.
+    lock: Option<(LockedSpan, Ticket)>,
 }
 
 impl<E: Environment> Store<E> {
-    /// Starts a transaction on these keys, and keeps other writers away if they are contended.
-    pub async fn begin(
-        &self,
-        keys: Vec<Key>,
-        is_contended: bool,
-    ) -> Result<Scratch<E>, StoreError> {
+    /// Starts a transaction on these keys, and keeps other writers away from what it claims.
+    pub async fn begin(&self, keys: Vec<Key>, claim: Claim) -> Result<Scratch<E>, StoreError> {
         self.require_level().await?;
         let mut session = Session::default();
-        if is_contended && !keys.is_empty() {
-            self.reserve(&mut session, keys.clone()).await?;
+        let mut lock = None;
+        match claim {
+            Claim::Keys if !keys.is_empty() => self.reserve(&mut session, keys.clone()).await?,
+            Claim::None | Claim::Keys => {}
+            Claim::Database(number) => {
+                let span = Database::of(&[number]).span();
+                let (locked, _) = lock.insert(Box::pin(self.lock_span(&span)).await?);
+                session.floor = locked.at;
+            }
         }
 
-        let now = self.checked_millis().await.inspect_err(|_| self.release(&mut session))?;
         let mut scratch = Scratch {
             store: self.clone(),
             session,
-            now,
+            now: 0,
             copies: BTreeMap::new(),
             bytes: 0,
             reads: 0,
             listed: None,
+            lock,
         };
-        if let Err(error) = scratch.load(keys).await {
+        let started = async {
+            scratch.now = self.checked_millis().await?;
+            scratch.load(keys).await
+        };
+        if let Err(error) = started.await {
             scratch.abandon();
             return Err(error);
         }
@@ -159,11 +179,16 @@ impl<E: Environment> Scratch<E> {
         start: Vec<u8>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        let session = &mut Session::default();
-        let snapshot = match self.listed {
+        let floor = self.lock.as_ref().map_or(Timestamp::ZERO, |(locked, _)| locked.at);
+        let session = &mut Session { floor, ..Session::default() };
+        let mut snapshot = match self.listed {
             Some(snapshot) => snapshot,
             None => *self.listed.insert(self.store.snapshot(session, database).await?),
         };
+        if self.lock.is_some() {
+            snapshot.millis = 0;
+        }
+
         let rest = Span { start, end: database.end.clone() };
         self.store.scan_at(session, snapshot, &rest, limit, &Action::Kind).await
     }
@@ -200,7 +225,15 @@ impl<E: Environment> Scratch<E> {
     async fn read(&mut self, ops: Vec<Op>) -> Result<Vec<Outcome>, StoreError> {
         self.reads += 1;
         let whole = Part { ops, watched: Vec::new() };
-        Box::pin(self.store.run_unexpired(&mut self.session, &whole, false)).await
+        if self.lock.is_none() {
+            return Box::pin(self.store.run_unexpired(&mut self.session, &whole, false)).await;
+        }
+
+        let mut outcomes = Box::pin(self.store.run_read(&mut self.session, &whole, false)).await?;
+        for outcome in &mut outcomes {
+            take_deadline(outcome);
+        }
+        Ok(outcomes)
     }
 
     /// Asks this host's replica if it can. That may lag, since the commit checks the outcome.
@@ -271,7 +304,16 @@ impl<E: Environment> Scratch<E> {
 
     /// Commits, unless a key that it used has changed, or one that `watcher` watches.
     pub async fn commit(self, watcher: Option<&Session>) -> Result<Verdict, StoreError> {
-        let Self { store, mut session, copies, reads, listed, .. } = self;
+        if self.listed.is_some()
+            && self.lock.is_none()
+            && self.copies.values().any(KeyCopy::is_changed)
+            && self.store.environment().allows_span_locks()
+        {
+            self.abandon();
+            return Ok(Verdict::NeedsDatabase);
+        }
+
+        let Self { store, mut session, copies, reads, listed, lock, .. } = self;
         let mut whole = Part::default();
         whole.watched.extend(watcher.into_iter().flat_map(|session| session.watched.clone()));
         let watched_by_client = whole.watched.len();
@@ -285,7 +327,9 @@ impl<E: Environment> Scratch<E> {
         // Without a second read there was no preview, so no check writes.
         let is_one_read =
             reads <= 1 && whole.ops.iter().all(|op| matches!(op.action, Action::Expect(..)));
-        let result = if whole.watched.is_empty() && (is_one_read || whole.ops.is_empty()) {
+        let result = if let Some((locked, _ticket)) = lock {
+            Box::pin(store.commit_span(&mut session, locked, &whole)).await.map(drop)
+        } else if whole.watched.is_empty() && (is_one_read || whole.ops.is_empty()) {
             Ok(())
         } else {
             store.run_unexpired(&mut session, &whole, false).await.map(drop)
@@ -309,5 +353,8 @@ impl<E: Environment> Scratch<E> {
     /// Discards its writes.
     pub fn abandon(mut self) {
         self.store.release(&mut self.session);
+        if let Some((locked, _ticket)) = self.lock {
+            self.store.unlock_span(locked);
+        }
     }
 }

@@ -78,14 +78,33 @@ impl<E: Environment> Store<E> {
 
         let backoff = write.waits.then_some(backoff);
         let now = self.now()?.latest.max(floor);
-        let mut others = self.route(whole)?;
-        let home = write.home.clone();
-        let first = others.iter().position(|(_, part, _)| part.keys().any(|key| *key == home));
-        let (group, part, positions) = others.swap_remove(first.expect("each key is in a part"));
+        let attempt = self.new_attempt(start, write.home.clone(), now);
+        self.run_attempt(attempt, whole, Vec::new(), now, backoff).await
+    }
+
+    pub(super) fn new_attempt(&self, start: Timestamp, home: Key, now: Timestamp) -> Attempt {
         let id = AttemptId { start, nonce: self.0.env.random() };
         let deadline = now.after(ATTEMPT_TIMEOUT * self.0.env.timeout_factor());
-        let attempt = Attempt { id, home, deadline };
-        let locked: Vec<_> = others.iter().flat_map(|(_, part, _)| part.keys().cloned()).collect();
+        Attempt { id, home, deadline }
+    }
+
+    /// Locks, commits and resolves. `locked` has the anchors of the spans that the attempt holds.
+    pub(super) async fn run_attempt(
+        &self,
+        attempt: Attempt,
+        whole: &Part,
+        mut locked: Vec<Key>,
+        now: Timestamp,
+        backoff: Option<Backoff>,
+    ) -> Result<Written, Setback> {
+        let Attempt { id, ref home, .. } = attempt;
+        let mut others = self.route(whole)?;
+        let first = others.iter().position(|(_, part, _)| part.keys().any(|key| key == home));
+        let (group, part, positions) = match first {
+            Some(first) => others.swap_remove(first),
+            None => (self.owner(home)?, Part::default(), Vec::new()),
+        };
+        locked.extend(others.iter().flat_map(|(_, part, _)| part.keys().cloned()));
 
         let mut all = vec![Outcome::Nil; whole.ops.len()];
         let now = match self.lock_all(&attempt, others, now, &mut all, backoff).await {

@@ -163,6 +163,23 @@ fn slow_dump_keeps_its_versions_and_postpones_splits_until_it_ends() {
 }
 
 #[test]
+fn flush_during_a_dump_deletes_the_keys_and_the_dump_keeps_them() {
+    let mut run = Run::single(usize::MAX);
+    run.put("a", "old");
+    let dumping = run.begin(dump(run.stores[0].clone(), SECOND * 5));
+    run.run_for(SECOND);
+
+    let store = run.stores[0].clone();
+    let flushing = async move { store.flush(&mut Session::default(), &Span::default()).await };
+    run.wait_for(flushing).expect("it commits");
+    assert_eq!(run.act("a", Action::Get), Some(Outcome::Nil));
+
+    let frames = run.wait_for(dumping).expect("its versions are kept");
+    let mut restored = Run::restored(1, &frames);
+    assert_eq!(restored.act("a", Action::Get), Some(Outcome::String("old".into())));
+}
+
+#[test]
 fn hold_that_expires_or_overflows_fails_the_dump_and_no_write() {
     let value = Bytes::from(vec![0; 500 << 10]);
     for (pause, writes) in [(SECOND * 90, 1), (SECOND * 50, 140)] {

@@ -14,7 +14,7 @@ const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
 impl Run {
     /// Runs clients on all hosts at once, and returns their results.
-    fn clients<F>(
+    pub(crate) fn clients<F>(
         &mut self,
         count: usize,
         client: impl Fn(Store<Host>, usize) -> F,

@@ -6,6 +6,7 @@ mod backups;
 mod contention;
 mod current_reads;
 mod executor;
+mod spans;
 mod workload;
 mod world;
 

@@ -246,6 +246,10 @@ impl Environment for Host {
         self.elapsed() >= self.world().raised_at[self.id]
     }
 
+    fn allows_span_locks(&self) -> bool {
+        self.allows_current_reads()
+    }
+
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {
         let mut applied = 0;
         if let Some(command) = command {

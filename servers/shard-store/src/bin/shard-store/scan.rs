@@ -1,4 +1,4 @@
-//! The commands that read a span of keys. Only `SCAN` and the flushes see more than one state.
+//! The commands that read a span of keys. Only `SCAN` sees more than one state.
 
 use bytes::Bytes;
 use paxos::sharding::placement::Span;
@@ -9,7 +9,7 @@ use resp_server::resp::Reply;
 use resp_server::scan::{Filter, PAGE_KEYS, check_flush, parse_keys, parse_scan, positive};
 use shard_store::key::{self, Database, Key};
 use shard_store::op::{Action, COMMAND_BYTES_MAX, OVERHEAD, Op, Outcome};
-use shard_store::{Session, Snapshot, StoreError};
+use shard_store::{Environment as _, Session, Snapshot, StoreError};
 
 use crate::command::Call;
 use crate::host::Gateway;
@@ -249,6 +249,12 @@ impl Pages<'_> {
     }
 
     async fn delete_all(&mut self, span: Span) -> Result<(), String> {
+        let store = self.gateway.hosted.store();
+        if store.environment().allows_span_locks() {
+            return store.flush(self.session, &span).await.map_err(failure);
+        }
+
+        // Until an upgrade has raised the level, the shards know only the previous release's flush.
         let interrupted = |reason: String| {
             format!(
                 "UNKNOWN some keys may be deleted and others not; repeat the command ({reason})"

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use paxos::sharding::placement::Span;
 use resp_server::builtin::Builtin;
 use resp_server::failure::Failure;
-use resp_server::jobs::{self, Step, Verdict};
+use resp_server::jobs::{self, Claim, Step, Verdict};
 use resp_server::limits::LONG_REPLY_BYTES_MAX;
 use resp_server::resp::Reply;
 use resp_server::scan::{Filter, PAGE_KEYS};
@@ -96,12 +96,8 @@ impl jobs::Workspace for Workspace {
         }
     }
 
-    async fn open(
-        store: &Store<Network>,
-        keys: Vec<Key>,
-        is_contended: bool,
-    ) -> Result<Self, Failure> {
-        store.begin(keys, is_contended).await.map(Self).map_err(classify)
+    async fn open(store: &Store<Network>, keys: Vec<Key>, claim: Claim) -> Result<Self, Failure> {
+        store.begin(keys, claim).await.map(Self).map_err(classify)
     }
 
     fn now(&mut self) -> impl Future<Output = Result<u64, Failure>> {

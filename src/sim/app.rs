@@ -2,6 +2,7 @@
 
 pub(super) mod rollout;
 
+use core::any::type_name;
 use core::fmt::Debug;
 use core::marker::PhantomData;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// by [`app::digest`], so hash maps and hash sets may differ in order. A seed also fails if
     /// the state cannot be saved in a snapshot. The run panics if the state has no digest. The
     /// cluster is raised to [`App::level`] at a random point. Timers fire on simulated time, of which a
-    /// seed has a few seconds.
+    /// seed has a few seconds. Later ones are fired after its end, and one that is stuck fails it.
     ///
     /// ```
     /// use std::collections::HashSet;
@@ -81,13 +82,39 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     }
 
     /// Adds an invariant of the state. Every replica checks it after each slot with commands, and
-    /// after it has restored a snapshot. The runs of `with_operator` and of a rollout do not.
+    /// after it has restored a snapshot. The runs of `with_operator` do not.
+    ///
+    /// In a rollout it also checks the new release's state, as far as this release can decode that,
+    /// unless the new release has [its own](Self::invariant_after_upgrade).
     #[must_use]
     pub fn invariant(
         mut self,
         check: impl Fn(&A) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
+        let check = Arc::new(check);
+        let in_rollout = Arc::clone(&check);
         self.setting.invariants.push(Arc::new(move |machine| check(&machine.state())));
+        self.setting.rollout_invariants.old.push(Arc::new(move |state| {
+            match state.as_any().downcast_ref() {
+                Some(own) => in_rollout(own),
+                None => cbor::decode::<A>(&state.encode(), DEFAULT_NESTING_MAX)
+                    .map_or(Ok(()), |copy| in_rollout(&copy)),
+            }
+        }));
+        self
+    }
+
+    /// Adds an invariant of the new release of a rollout, whose state is a `B`. It is checked once the
+    /// upgrade is final and the level is raised. The old release's invariants then apply only to that.
+    #[must_use]
+    pub fn invariant_after_upgrade<B: App>(
+        mut self,
+        check: impl Fn(&B) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.setting.rollout_invariants.new.push(Arc::new(move |state| {
+            let other = || format!("the new release is not a `{}`", type_name::<B>());
+            check(state.as_any().downcast_ref().ok_or_else(other)?)
+        }));
         self
     }
 
@@ -103,7 +130,7 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         A::Reply: Debug,
     {
         let make = Arc::clone(&self.setting.make);
-        self.setting.checks.push(Arc::new(move |history, log, moments| {
+        self.setting.checks.push(Arc::new(move |_, history, log, moments| {
             let commands = logged_commands::<Replicated<A>>(history, log, moments);
             let states = states_after(&*make().state(), commands).map_err(|error| error.0)?;
             explains(&Replay::new(states), history, log)
@@ -134,6 +161,7 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     ///
     /// A seed fails if a release cannot read a command, a reply or a snapshot, if it would drop a
     /// snapshot's data, if its replay of the log changes the state, or if replies or states differ.
+    /// It also fails if an invariant is broken, or if a timer of the new release is stuck.
     /// The failure names the step and the field.
     #[must_use]
     pub fn upgrade_to<B: App>(
@@ -186,12 +214,13 @@ impl<M: StateMachine> Simulation<M> {
             Ok((level_of(&command), cbor::encode(&command).map_err(|error| error.0)?))
         };
 
-        self.setting.checks.push(Arc::new(move |history, log, moments| {
+        self.setting.checks.push(Arc::new(move |setting, history, log, moments| {
             let encode = |(cx, command)| Ok((cx, cbor::encode(command)?));
             let commands: Result<Vec<Logged>, CodecError> =
                 logged_commands::<M>(history, log, moments).map(encode).collect();
             let rng = Rng::new(digest_of(&(log, moments.last().map(|last| last.clock))));
-            Rollout::new(&make, &draw, rng).run(plan, &commands.map_err(|error| error.0)?)
+            let rollout = Rollout::new(&make, &draw, &setting.rollout_invariants, rng);
+            rollout.run(plan, &commands.map_err(|error| error.0)?)
         }));
         self
     }

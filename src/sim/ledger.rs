@@ -15,6 +15,7 @@
 //! 5. A client receives the reference's reply.
 //! 6. A timer's command is applied only while the reference has a timer that is due.
 //! 7. A replica keeps the user's invariants, after each slot with commands and after a restore.
+//! 8. No timer is [stuck](super::timer_watch).
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,8 @@ use paxos_core::value::{Command, CommandKind, Level, Value};
 use crate::runtime::wire::payload;
 use crate::sim::failure::show;
 use crate::sim::session_model::SessionModel;
+use crate::sim::simulation::Setting;
+use crate::sim::timer_watch::{self, Timer, TimerWatch};
 use crate::sim::turn::poll_to_end;
 use crate::sim::{Digest, StateCheck, digest_of};
 use crate::types::codec::{CodecError, CommandCodec, Encoded};
@@ -85,6 +88,9 @@ struct State<M: StateMachine> {
     /// Set if equal states and replies may serialize in different orders.
     unordered: Option<ReplyDigest<M>>,
     invariants: Vec<StateCheck<M>>,
+    is_error: fn(&M::Reply) -> bool,
+    show_reply: fn(&M::Reply) -> String,
+    timer_watch: TimerWatch,
     /// The first image of each state, by its last slot with commands and its digest.
     images: BTreeMap<(Slot, Option<u64>), Vec<Bytes>>,
     /// The last slot that a replica's machine applied or restored.
@@ -210,6 +216,36 @@ impl<M: StateMachine> State<M> {
         self.runs[1] += u64::from(was_applied);
     }
 
+    /// Returns the reference's timer, and its command as a failure shows it.
+    fn timer(&self) -> Option<(Timer, String)> {
+        let (due, command) = self.reference.next_timer()?;
+        Some((Timer::new(due, &self.codec.encode(&command).unwrap_or_default()), show(&command)))
+    }
+
+    /// Checks the reference after it has applied a timer's command.
+    fn watch_timer(&mut self, fired: &(Timer, String), reply: &M::Reply, now: LogClock) {
+        let (timer, command) = fired;
+        let left = self.timer().map(|(left, _)| left);
+        if self.timer_watch.is_stuck_after(timer, left, (self.is_error)(reply), now) {
+            let wrong = timer_watch::stuck(command, &(self.show_reply)(reply));
+            self.fail(|| wrong);
+        }
+    }
+
+    /// Applies the reference's next timer, after the log has ended at `now`. Returns its time.
+    fn fire_next_timer(&mut self, slot: Slot, now: LogClock) -> Option<LogClock> {
+        let next = self.reference.next_timer();
+        let (due, command) =
+            next.filter(|(_, command)| M::level_of(command) <= self.level.machine)?;
+        let clock = self.timer_watch.firing_time(due, now)?;
+        let fired = self.timer()?;
+
+        let batch = Batch { slot, clock, commands: vec![command] };
+        let replies = poll_to_end(self.reference.apply(batch))?;
+        self.watch_timer(&fired, replies.first()?, clock);
+        Some(clock)
+    }
+
     /// Applies the next batch to the reference.
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
         let mut numbers = Vec::new();
@@ -244,9 +280,8 @@ impl<M: StateMachine> State<M> {
             }
         }
 
-        if numbers.iter().any(|number| self.timers.contains(number))
-            && self.reference.next_timer().is_none_or(|(due, _)| due > batch.clock())
-        {
+        let has_timer = numbers.iter().any(|number| self.timers.contains(number));
+        if has_timer && self.reference.next_timer().is_none_or(|(due, _)| due > batch.clock()) {
             return self
                 .fail(|| format!("{slot} holds the command of a timer that is not due (W1)"));
         }
@@ -262,10 +297,14 @@ impl<M: StateMachine> State<M> {
 
         let mut replies = Vec::new();
         if !commands.is_empty() {
+            let fired = has_timer.then(|| self.timer()).flatten();
             let batch = Batch { slot, clock: batch.clock(), commands };
             let Some(given) = poll_to_end(self.reference.apply(batch)) else {
                 return self.fail(|| "`apply` waits for an external event".to_owned());
             };
+            if let Some((fired, reply)) = fired.zip(given.first()) {
+                self.watch_timer(&fired, reply, clock);
+            }
             replies = given.iter().map(|reply| self.encoded(reply)).collect();
             self.replies.extend(given);
         }
@@ -294,6 +333,9 @@ impl<M: StateMachine> Ledger<M> {
             digest,
             unordered: None,
             invariants: Vec::new(),
+            is_error: |_| false,
+            show_reply: show,
+            timer_watch: TimerWatch::default(),
             images: BTreeMap::new(),
             included: BTreeMap::new(),
             moments: Vec::new(),
@@ -326,15 +368,15 @@ impl<M: StateMachine> Ledger<M> {
         self.state.lock()
     }
 
-    /// Adds the user's invariants. With `unordered`, it compares replies by that digest, and lets
-    /// images differ in order.
-    pub(super) fn with_checks(
-        self,
-        unordered: Option<ReplyDigest<M>>,
-        invariants: Vec<StateCheck<M>>,
-    ) -> Self {
-        self.state().unordered = unordered;
-        self.state().invariants = invariants;
+    /// Adds the user's invariants, and what the setting knows about replies. If they are `unordered`,
+    /// it compares them by that digest, and lets images differ in order.
+    pub(super) fn with_checks(self, setting: &Setting<M>) -> Self {
+        let mut state = self.state();
+        state.unordered = setting.unordered;
+        state.invariants.clone_from(&setting.invariants);
+        state.is_error = setting.is_error;
+        state.show_reply = setting.show_reply;
+        drop(state);
         self
     }
 
@@ -366,13 +408,30 @@ impl<M: StateMachine> Ledger<M> {
         self.state().moments.clone()
     }
 
+    /// Fires the timers that the reference has at the end of a seed, and fails if one is stuck. The
+    /// reference then follows the log no more.
+    pub(super) fn fire_remaining_timers(&self) -> Result<(), String> {
+        let mut state = self.state();
+        let mut slot = state.reached;
+        let mut now = state.moments.last().map_or_default(|last| last.clock);
+        for _ in 0..timer_watch::REMAINING_MAX {
+            slot = slot.next();
+            let Some(fired_at) = state.fire_next_timer(slot, now) else { break };
+            now = fired_at;
+            if let Some(wrong) = &state.wrong {
+                return Err(format!("after the last step, {wrong}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the first violation found.
     pub(super) fn wrong(&self) -> Option<String> {
         self.state().wrong.clone()
     }
 
     /// Describes the commands that were applied up to the violation, in log order.
-    pub(super) fn steps(&self, show_reply: fn(&M::Reply) -> String) -> Vec<String> {
+    pub(super) fn steps(&self) -> Vec<String> {
         let state = self.state();
         let is_relevant = |entry: &Entry| {
             entry.place > 0 && state.wrong_after.is_none_or(|last| entry.slot <= Some(last))
@@ -387,7 +446,8 @@ impl<M: StateMachine> Ledger<M> {
             let origin = if entry.is_timer { ", by a timer" } else { "" };
             let command = state.codec.decode(Encoded::new(&entry.payload).slice(NUMBER_LEN..));
             let command = command.map_or_else(|error| error.0, |command| show(&command));
-            let reply = state.replies.get(entry.place - 1).map_or("no reply".into(), show_reply);
+            let reply =
+                state.replies.get(entry.place - 1).map_or("no reply".into(), state.show_reply);
             format!("{slot}, at {millis} ms{origin}: {command} -> {reply}")
         };
         applied.into_iter().map(describe).collect()

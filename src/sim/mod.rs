@@ -75,6 +75,7 @@ mod state_disks;
 pub mod suite;
 #[cfg(feature = "tables")]
 mod tables;
+mod timer_watch;
 pub mod transactions;
 mod turn;
 mod watched;

@@ -12,6 +12,8 @@ use paxos_core::sim::{
     run_seed_of_hosts,
 };
 
+#[cfg(feature = "service")]
+use super::app::rollout::Invariants;
 use super::failure::{Failure, show};
 use super::fleet::SimFleet;
 use super::ledger::{Ledger, Moment, ReplyDigest};
@@ -36,9 +38,11 @@ type Workload<M> = Arc<dyn Fn(&mut Rng) -> QuestionOf<M> + Send + Sync>;
 /// One client's choice of requests, with its state.
 pub(super) type Workflow<M> = Box<dyn FnMut(&mut Rng, PreviousOf<'_, M>) -> QuestionOf<M> + Send>;
 type MakeWorkflow<M> = Arc<dyn Fn(u64) -> Workflow<M> + Send + Sync>;
-/// A check that takes a history, and the indexes and moments of its logged operations in log order.
-type HistoryCheck<M> =
-    Arc<dyn Fn(&HistoryOf<M>, &[usize], &[Moment]) -> Result<(), String> + Send + Sync>;
+/// A check that takes the final setting, a history, and the indexes and moments of its logged
+/// operations in log order.
+type HistoryCheck<M> = Arc<
+    dyn Fn(&Setting<M>, &HistoryOf<M>, &[usize], &[Moment]) -> Result<(), String> + Send + Sync,
+>;
 type MakeStorage = Arc<dyn Fn(Format) -> Box<dyn CrashStorage> + Send + Sync>;
 
 /// Runs a seed on a whole cluster, whose state may be on disk, and counts the operator's actions.
@@ -51,6 +55,10 @@ pub(super) struct Setting<M: StateMachine> {
     /// Set if the clients keep state. It takes a client's id.
     pub(super) workflow: Option<MakeWorkflow<M>>,
     pub(super) invariants: Vec<StateCheck<M>>,
+    #[cfg(feature = "service")]
+    pub(super) rollout_invariants: Invariants,
+    /// Whether a reply says that its command was undone.
+    pub(super) is_error: fn(&M::Reply) -> bool,
     pub(super) show_reply: fn(&M::Reply) -> String,
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
     pub(super) digest: Option<Digest<M>>,
@@ -71,6 +79,9 @@ impl<M: StateMachine> Clone for Setting<M> {
             workload: Arc::clone(&self.workload),
             workflow: self.workflow.clone(),
             invariants: self.invariants.clone(),
+            #[cfg(feature = "service")]
+            rollout_invariants: self.rollout_invariants.clone(),
+            is_error: self.is_error,
             show_reply: self.show_reply,
             codec: Arc::clone(&self.codec),
             digest: self.digest.clone(),
@@ -132,6 +143,9 @@ where
             workload: Arc::new(workload),
             workflow: None,
             invariants: Vec::new(),
+            #[cfg(feature = "service")]
+            rollout_invariants: Invariants::default(),
+            is_error: |_| false,
             show_reply: show,
             codec: Arc::new(Postcard),
             digest: None,
@@ -239,7 +253,7 @@ where
         mut self,
         check: impl Fn(&HistoryOf<M>) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.setting.checks.push(Arc::new(move |history: &_, _: &_, _: &_| check(history)));
+        self.setting.checks.push(Arc::new(move |_: &_, history: &_, _: &_, _: &_| check(history)));
         self
     }
 
@@ -254,7 +268,7 @@ where
             + Sync
             + 'static,
     {
-        let judge = move |history: &HistoryOf<M>, log: &[usize], _: &[Moment]| {
+        let judge = move |_: &Setting<M>, history: &HistoryOf<M>, log: &[usize], _: &[Moment]| {
             // Try log order first. Searching for another order takes time exponential in the number
             // of requests with unknown outcome.
             let Err(why) = explains(&specification, history, log) else {
@@ -367,7 +381,7 @@ where
                 let cause =
                     if is_finding { violation.detail.clone() } else { violation.to_string() };
                 // The steps are from this run: a nondeterministic machine may not repeat it.
-                let steps = ledger.steps(self.setting.show_reply);
+                let steps = ledger.steps();
                 let mut failure = Failure::new(seed, violation, &cause, &steps);
 
                 let limits =

@@ -1,8 +1,10 @@
 //! Runs a [`TableApp`] in the simulators.
 
+use core::any::Any;
 use core::fmt;
 use core::marker::PhantomData;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -10,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use paxos_core::ids::{LogClock, Slot};
 use serde::{Deserialize, Serialize};
 
-use super::app::rollout::{self, AnyApp, Image, Logged, Release};
+use super::app::rollout::{self, AnyApp, Image, Logged, NextTimer, Release};
 use super::app::{Replay, UPGRADE, UPGRADE_AND_ROLLBACK, digest, logged_commands};
 use super::cluster::ClusterSimulation;
 use super::failure::show;
@@ -38,17 +40,39 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
             .raise_level(A::LEVEL)
             .digest(|machine| machine.tx.digest(&A::tables()) as u64);
         simulation.setting.unordered = Some(|reply| digest(reply.as_ref()).to_le_bytes().into());
+        simulation.setting.is_error = |reply| Result::is_err(reply.as_ref());
         simulation.setting.show_reply = |reply| show(reply.as_ref());
         simulation
     }
 
     /// Adds an invariant of the tables, which is checked as that of an [`crate::App`] is.
+    ///
+    /// In a rollout it also checks the new release's tables, through its migrations, unless the new
+    /// release has [its own](Self::invariant_after_upgrade). That ends if a migration moves one of this
+    /// release's tables, or if this release can no longer read a row.
     #[must_use]
     pub fn invariant(
         mut self,
         check: impl Fn(&View) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
+        let check = Arc::new(check);
+        let in_rollout = Arc::clone(&check);
         self.setting.invariants.push(Arc::new(move |machine| check(&machine.tx)));
+        self.setting
+            .rollout_invariants
+            .old
+            .push(Arc::new(move |state| check_as::<A>(view_of(state), &*in_rollout)));
+        self
+    }
+
+    /// Adds an invariant of the new release's tables in a rollout. It is checked from the raise on, and
+    /// so also while migrations run. The old release's invariants then apply only to that release.
+    #[must_use]
+    pub fn invariant_after_upgrade(
+        mut self,
+        check: impl Fn(&View) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.setting.rollout_invariants.new.push(Arc::new(move |state| check(view_of(state))));
         self
     }
 
@@ -61,7 +85,7 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
         A::Reply: fmt::Debug,
         A::Error: fmt::Debug,
     {
-        self.setting.checks.push(Arc::new(|history, log, moments| {
+        self.setting.checks.push(Arc::new(|_, history, log, moments| {
             let mut tx = Transaction::new::<A>();
             let mut views = vec![tx.copy()];
             for (cx, command) in logged_commands::<TablesInMemory<A>>(history, log, moments) {
@@ -110,6 +134,25 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
     }
 }
 
+fn view_of(state: &dyn AnyApp) -> &View {
+    state.as_any().downcast_ref().expect("both releases have tables")
+}
+
+/// Checks an invariant of the release `A` on tables that a later release may have written.
+fn check_as<A: TableApp>(
+    view: &View,
+    check: &dyn Fn(&View) -> Result<(), String>,
+) -> Result<(), String> {
+    let checked = || view.as_seen_by::<A>().map_or(Ok(()), |tx| check(&tx));
+    catch_unwind(AssertUnwindSafe(checked)).unwrap_or_else(|panic| {
+        // A read unwinds at a row that it cannot decode.
+        if view.has_rows_of::<A>() {
+            resume_unwind(panic);
+        }
+        Ok(())
+    })
+}
+
 /// One replica's tables in a rollout.
 struct RolledOut<A>(Transaction, PhantomData<A>);
 
@@ -121,6 +164,21 @@ fn release<Old: TableApp, New: TableApp>(release: Release) -> Box<dyn AnyApp> {
 }
 
 impl<A: TableApp> AnyApp for RolledOut<A> {
+    fn as_any(&self) -> &dyn Any {
+        let view: &View = &self.0;
+        view
+    }
+
+    fn timer(&self) -> Option<NextTimer> {
+        let (due, command) = A::next_timer(&self.0)?;
+        Some((due_clock(due), A::level_of(&command), cbor::encode(&command).ok()?))
+    }
+
+    fn is_error(&self, reply: &[u8]) -> bool {
+        let reply = cbor::decode::<Result<A::Reply, A::Error>>(reply, DEFAULT_NESTING_MAX);
+        reply.is_ok_and(|reply| reply.is_err())
+    }
+
     fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
         rollout::execute(command, |command| self.0.apply_simulated::<A>(cx, command))
     }

@@ -14,6 +14,7 @@ use crate::tables::replica::audit::Digests;
 use crate::tables::replica::checks::check_rows;
 use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{Fingerprints, Layer, SortedKeys, Summary, after};
+use crate::tables::storage::state::State;
 
 const STEP_ROWS: u16 = 2;
 
@@ -35,9 +36,39 @@ impl View {
         let schema = Arc::new(Schema { is_under_test: true, ..Schema::of::<A>(&[])? });
         check_rows(&schema, &old, &Fingerprints::new())?;
         History::check(&schema, &old)?;
+        Transaction::of_rows(&schema, &old)
+    }
 
+    /// Shows these rows to an earlier release, which ignores the tables and fields that it lacks.
+    /// Returns `None` once a migration may have moved one of its tables.
+    pub(crate) fn as_seen_by<A: TableApp>(&self) -> Option<Transaction> {
+        let schema = Arc::new(Schema { is_under_test: true, ..Schema::of::<A>(&[]).ok()? });
+        let is_moved = |name| self.schema.named(name).is_some_and(|table| table.is_moved);
+        let mut tables = schema.own_tables().iter();
+        if self.level > A::LEVEL && tables.any(|table| !table.is_moved && is_moved(table.name)) {
+            return None;
+        }
+
+        let state = Transaction::on(self.copy()).finish().ok()?;
+        let mut tx = Transaction::of_rows(&schema, &state).ok()?;
+        tx.view.level = self.level;
+        Some(tx)
+    }
+
+    /// Returns whether the release `A` reads all of every row.
+    pub(crate) fn has_rows_of<A: TableApp>(&self) -> bool {
+        let checked = Transaction::on(self.copy())
+            .finish()
+            .and_then(|state| check_rows(&Schema::of::<A>(&[])?, &state, &Fingerprints::new()));
+        checked.is_ok()
+    }
+}
+
+impl Transaction {
+    /// Returns tables with the rows of `old`, and the indexes of `schema`.
+    fn of_rows(schema: &Arc<Schema>, old: &State) -> io::Result<Self> {
         let mut rows = Layer::default();
-        let mut tx = Transaction::on_empty(Arc::clone(&schema));
+        let mut tx = Self::on_empty(Arc::clone(schema));
         let mut scan = old.scan(after(None));
         while let Some((key, row)) = scan.next(End::Front)? {
             if let Some(table) = schema.tables.iter().find(|table| key.starts_with(&table.prefix)) {
@@ -51,12 +82,10 @@ impl View {
         let sorted = SortedKeys::new();
         state.summary = Arc::new(Summary { indexes, sorted, ..Summary::clone(&old.summary) });
         state.layers.insert(0, rows.into());
-        list_sorted(&schema, state)?;
+        list_sorted(schema, state)?;
         Ok(tx)
     }
-}
 
-impl Transaction {
     /// Sets the time and the level that reads see.
     pub(crate) fn enter(&mut self, cx: &Context) {
         self.view.level = cx.level();

@@ -5,6 +5,7 @@
 
 use core::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use paxos_core::ids::{LogClock, Slot};
@@ -12,7 +13,8 @@ use paxos_core::sim::Rng;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::state_digest;
-use crate::app::{App, Context, image, record};
+use crate::app::{App, Context, due_clock, image, record};
+use crate::sim::timer_watch::{self, Timer, TimerWatch};
 use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::panic_message;
 use crate::types::machine::StateDigest;
@@ -31,8 +33,28 @@ pub(in crate::sim) type Logged = (Context, Vec<u8>);
 /// A stored state, which either release may restore.
 pub(in crate::sim) type Image = Box<dyn Any>;
 
+type Invariant = Arc<dyn Fn(&dyn AnyApp) -> Result<(), String> + Send + Sync>;
+
+/// The user's invariants for each release.
+#[derive(Clone, Default)]
+pub(in crate::sim) struct Invariants {
+    /// They take the state of either release, and pass one that the old release cannot read.
+    pub(in crate::sim) old: Vec<Invariant>,
+    pub(in crate::sim) new: Vec<Invariant>,
+}
+
+/// A timer's time, the level that its command needs, and that command's encoding.
+pub(in crate::sim) type NextTimer = (LogClock, u32, Vec<u8>);
+
 /// The state of an [`App`] or a `TableApp` of any type.
 pub(in crate::sim) trait AnyApp {
+    /// Returns the app itself, or the view of its tables.
+    fn as_any(&self) -> &dyn Any;
+    fn timer(&self) -> Option<NextTimer>;
+    /// Returns whether an encoded reply says that its command was undone.
+    fn is_error(&self, _reply: &[u8]) -> bool {
+        false
+    }
     /// Returns the encoded reply.
     fn execute(&mut self, logged: &Logged) -> Result<Vec<u8>, String>;
     /// Returns whether this release reads all of a command.
@@ -90,6 +112,15 @@ pub(in crate::sim) fn require_unchanged(changed: Option<String>) -> Result<(), S
 }
 
 impl<A: App> AnyApp for A {
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+
+    fn timer(&self) -> Option<NextTimer> {
+        let (due, command) = self.next_timer()?;
+        Some((due_clock(due), A::level_of(&command), cbor::encode(&command).ok()?))
+    }
+
     fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
         execute(command, |command| self.apply(cx, command))
     }
@@ -160,6 +191,9 @@ struct Replica {
 pub(super) struct Rollout<'a> {
     make: &'a dyn Fn(Release) -> Box<dyn AnyApp>,
     draw: Draw<'a>,
+    invariants: &'a Invariants,
+    /// Whether the upgrade can no longer be rolled back.
+    is_final: bool,
     rng: Rng,
     /// Reads commands and replies as the old release does.
     old: Box<dyn AnyApp>,
@@ -171,12 +205,14 @@ impl<'a> Rollout<'a> {
     pub(super) fn new(
         make: &'a dyn Fn(Release) -> Box<dyn AnyApp>,
         draw: Draw<'a>,
+        invariants: &'a Invariants,
         rng: Rng,
     ) -> Self {
         let release = Release::Old;
         let replica = |_| Replica { release, state: make(release), snapshot: None };
         let replicas = (0..REPLICAS).map(replica).collect();
-        Self { make, draw, rng, old: make(release), replicas, log: Vec::new() }
+        let old = make(release);
+        Self { make, draw, invariants, is_final: false, rng, old, replicas, log: Vec::new() }
     }
 
     /// Rolls out each release of `plan` in turn, spread over the old release's `commands`. The last
@@ -232,6 +268,7 @@ impl<'a> Rollout<'a> {
 
     /// Raises the level, and applies all kinds of new commands between further restarts.
     fn finish(&mut self) -> Result<(), String> {
+        self.is_final = true;
         let level = self.replicas[0].state.highest_level();
         let first = Context::at_millis(Slot::ZERO, 0);
         let mut cx = self.log.last().map_or(first, |(cx, _)| *cx);
@@ -248,10 +285,30 @@ impl<'a> Rollout<'a> {
             }
             self.restart(index, Release::New)?;
         }
+        self.fire_timers(cx)
+    }
+
+    /// Fires the new release's timers, after its last command in `cx`.
+    fn fire_timers(&mut self, mut cx: Context) -> Result<(), String> {
+        let mut watch = TimerWatch::default();
+        for _ in 0..timer_watch::REMAINING_MAX {
+            let next = self.replicas[0].state.timer().filter(|(_, level, _)| *level <= cx.level());
+            let Some((due, _, command)) = next else { break };
+            let Some(now) = watch.firing_time(due, due_clock(cx.now())) else { break };
+            cx = Context::at_millis(cx.slot().next(), now.millis()).with_level(cx.level());
+            let reply = self.apply((cx, command.clone()))?;
+
+            let state = &self.replicas[0].state;
+            let left = state.timer().map(|(due, _, command)| Timer::new(due, &command));
+            if watch.is_stuck_after(&Timer::new(due, &command), left, state.is_error(&reply), now) {
+                return Err(timer_watch::stuck(&show(&command), &show(&reply)));
+            }
+        }
         Ok(())
     }
 
-    fn apply(&mut self, logged: Logged) -> Result<(), String> {
+    /// Returns the encoded reply.
+    fn apply(&mut self, logged: Logged) -> Result<Vec<u8>, String> {
         let mut replies = Vec::new();
         for replica in &mut self.replicas {
             replies.push(replica.state.execute(&logged)?);
@@ -269,8 +326,29 @@ impl<'a> Rollout<'a> {
                 return Err(format!("the replies to {command} differ: {first} and {other}"));
             }
         }
+
+        // The replicas of a release are equal, and the ends of the row have both releases.
+        let checked = if is_mixed { &[0, REPLICAS - 1][..] } else { &[0] };
+        let kept = checked.iter().try_for_each(|index| self.check_invariants(*index));
+        kept.map_err(|why| format!("at {}, {why}", show(&logged.1)))?;
         self.log.push(logged);
-        Ok(())
+        Ok(replies.swap_remove(0))
+    }
+
+    fn check_invariants(&self, index: usize) -> Result<(), String> {
+        let Replica { release, state, .. } = &self.replicas[index];
+        let Invariants { old, new } = self.invariants;
+        let (invariants, remedy) = match release {
+            Release::Old => (old, ""),
+            Release::New if new.is_empty() => {
+                (old, "; if the new release has other invariants, add `invariant_after_upgrade`")
+            }
+            Release::New if self.is_final => (new, ""),
+            Release::New => return Ok(()),
+        };
+
+        let kept = invariants.iter().try_for_each(|check| check(&**state));
+        kept.map_err(|why| format!("replica {} breaks an invariant: {why}{remedy}", index + 1))
     }
 
     /// Starts a release from the replica's snapshot, and replays the log after it.
@@ -290,6 +368,7 @@ impl<'a> Rollout<'a> {
         }
         replica.state.check_replay(&record)?;
         self.compare_states()?;
+        self.check_invariants(index)?;
         if self.old.has_tables() {
             return Ok(());
         }

@@ -207,7 +207,7 @@ where
             (setting.make)(),
             sessions.sessions_max,
         );
-        let ledger = ledger.with_checks(setting.unordered, setting.invariants.clone());
+        let ledger = ledger.with_checks(&setting);
         let workflows: Vec<_> =
             (1..=count).filter_map(|id| setting.workflow.as_ref().map(|make| make(id))).collect();
 
@@ -672,6 +672,8 @@ where
 
         let log = self.log();
         let moments = self.common.ledger.moments();
-        self.setting.checks.iter().try_for_each(|check| check(&self.history, &log, &moments))
+        self.common.ledger.fire_remaining_timers()?;
+        let setting = &*self.setting;
+        setting.checks.iter().try_for_each(|check| check(setting, &self.history, &log, &moments))
     }
 }

@@ -195,6 +195,39 @@ fn summary_of_a_broken_invariant_ends_with_the_guilty_slot_and_replays() {
 }
 
 #[test]
+fn release_of_an_app_is_checked_by_the_old_invariants_or_by_its_own() {
+    /// Has the state of `Leases`, and from level 1 on forgets which seats are taken.
+    #[derive(Default, Deserialize, Serialize)]
+    struct Forgetful(Leases);
+
+    impl App for Forgetful {
+        type Command = Command;
+        type Reply = Option<u64>;
+
+        fn apply(&mut self, cx: &Context, command: Command) -> Option<u64> {
+            if cx.level() == 1 {
+                self.0.taken = 0;
+            }
+            self.0.apply(cx, command)
+        }
+
+        fn level(&self) -> u32 {
+            1
+        }
+    }
+
+    let rollout = || {
+        app(Bug::None, &UNCOUNTED).upgrade_to(Forgetful::default, |_| Command::Acquire).seeds(0..1)
+    };
+    let violation = rollout().run().unwrap_err().violation.to_string();
+    assert!(
+        violation.contains("after the upgrade") && violation.contains("leases on"),
+        "{violation}"
+    );
+    rollout().invariant_after_upgrade(|_: &Forgetful| Ok(())).run().unwrap();
+}
+
+#[test]
 fn client_that_remembers_its_tokens_catches_a_reused_one() {
     let failure = app(Bug::ReusesTokens, &UNCOUNTED).run().unwrap_err();
     assert!(summary(&failure)[0].contains("is not above"));

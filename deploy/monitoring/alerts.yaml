@@ -274,7 +274,7 @@ groups:
             name!~"shard_clock_ahead|certificate_expiry|certificate_files",
             name!~"client_port_certificate_expiry|client_port_certificate_unusable",
             name!~"client_port_full|backup_failed|backup_slow|backup_unverified|backup_clock",
-            name!~"groups_unavailable|query_name_differs",
+            name!~"groups_unavailable",
           }
         for: 15m
         labels: { severity: warning }

@@ -4,72 +4,66 @@
 //!
 //! - A node answers no query of which it would ignore a part. Only the client knows the defaults of
 //!   its fields, so it repeats a refused query without those that hold them.
-//! - Another name may be a client's own declaration of the same query, so it only causes a warning.
+//! - A node answers a query only as the one type that has its name. Two types can read the same
+//!   bytes and have the same type of answer, so nothing else tells them apart.
 //! - A revised query is shorter, so revisions end.
 
-use core::sync::atomic::{AtomicBool, Ordering};
-use std::sync::OnceLock;
+mod name;
 
 use serde::Serialize;
-use serde::de::{self, DeserializeOwned, Visitor};
+use serde::de::DeserializeOwned;
 
+use self::name::Name;
 use super::reply::ByteString;
-use crate::base::problem::{Problem, Problems};
 use crate::runtime::compat;
 use crate::types::codec::cbor::item::Item;
-use crate::types::codec::cbor::named::outer_name;
 use crate::types::codec::cbor::{self, inspect, scratch};
 use crate::types::codec::{Cbor, CodecError, CommandCodec as _, DEFAULT_NESTING_MAX};
 
-/// The warning of one replica. It is given once, because finding it costs more than the query.
-#[derive(Default)]
-pub(super) struct Warnings {
-    /// Absent until the replica has started.
-    pub(super) problems: OnceLock<Problems>,
-    is_given: AtomicBool,
+/// What tells whether a query is of one type.
+#[derive(Clone, Copy)]
+pub(super) struct QueryType {
+    declared: Option<&'static str>,
+    in_rust: &'static str,
+    /// Decodes a value, and returns the name that a client would have sent with it.
+    read_name: fn(&[u8]) -> Result<Name, CodecError>,
 }
 
-impl Warnings {
-    fn give(&self, find: impl FnOnce() -> Option<Problem>) {
-        if let Some(problems) =
-            self.problems.get().filter(|_| !self.is_given.load(Ordering::Relaxed))
-            && let Some(problem) = find()
-        {
-            self.is_given.store(true, Ordering::Relaxed);
-            problems.report(problem);
+impl QueryType {
+    pub(super) fn of<Q: Serialize + DeserializeOwned>() -> Self {
+        Self {
+            declared: name::declared::<Q>(),
+            in_rust: name::in_rust::<Q>(),
+            read_name: |value| Ok(Name::of(&cbor::decode::<Q>(value, DEFAULT_NESTING_MAX)?)),
         }
     }
+
+    fn shown(&self) -> String {
+        format!("`{}`", self.declared.unwrap_or(self.in_rust))
+    }
 }
 
-/// Returns whether `Q` is an enum with `tag`. It serializes as a struct, but names its variant.
-fn is_tagged_enum<Q: DeserializeOwned>() -> bool {
-    // Serde tells this only in the description of the derived visitor.
-    let kinds = ["internally tagged enum ", "adjacently tagged enum "];
-    Q::deserialize(Describer)
-        .is_err_and(|expected| kinds.iter().any(|kind| expected.to_string().starts_with(kind)))
-}
-
-/// Fails with the description of what a type expects.
-struct Describer;
-
-impl<'de> de::Deserializer<'de> for Describer {
-    type Error = de::value::Error;
-
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        let expected: &dyn de::Expected = &visitor;
-        Err(de::Error::custom(expected))
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
-        unit unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
-    }
+/// The reason why a node takes a query for none of its types.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unmatched {
+    #[error(transparent)]
+    Unreadable(#[from] CodecError),
+    #[error(
+        "it serves no query named `{sent:.100}`, only {served}. Pass the type to `serve_queries` or \
+         `Kinds::queries` on every node. If it is the client's own declaration of a served query, \
+         give it that name with `#[serde(rename = \"{like}\")]`{detail}"
+    )]
+    Unknown { sent: String, served: String, like: &'static str, detail: String },
+    #[error(
+        "it could be any of {0}. Give each of these types a name of its own with \
+         `#[serde(rename)]`, and upgrade a client that sends no name"
+    )]
+    Ambiguous(String),
 }
 
 pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<ByteString, CodecError> {
     let value = Cbor.encode_short_lived(query)?;
-    // An enum needs no name, because its bytes name the variant.
-    let name = outer_name(query, None);
+    let name = Name::of(query).text();
 
     scratch::with(|bytes| {
         bytes.extend_from_slice(&value);
@@ -78,38 +72,72 @@ pub(super) fn encode<Q: Serialize + DeserializeOwned>(query: &Q) -> Result<ByteS
     })
 }
 
-pub(super) fn decode<Q: Serialize + DeserializeOwned>(
-    bytes: &[u8],
-    warnings: &Warnings,
-) -> Result<Q, CodecError> {
+/// Returns the entry of the query's type, and the query's value.
+pub(super) fn select<'a, 'b, T>(
+    served: &'a [(QueryType, T)],
+    bytes: &'b [u8],
+) -> Result<(&'a T, &'b [u8]), Unmatched> {
     let (Item(value), Item(name)) = Item::split_first(bytes);
-    let (query, may_have_loss) = inspect::decode::<Q>(value, DEFAULT_NESTING_MAX)?;
-    if may_have_loss {
-        compat::check_query(inspect::schema::<Q>(), value).map_err(|lost| {
-            CodecError(format!("{lost}; upgrade this node, or declare that in its query type"))
-        })?;
+    // A client of release 0.1.5 or earlier sends not even null.
+    let sent: Option<String> =
+        if name.is_empty() { None } else { cbor::decode(name, DEFAULT_NESTING_MAX)? };
+
+    let is_declared = |of: &QueryType| sent.is_some() && of.declared == sent.as_deref();
+    let mut declaring = served.iter().filter(|(of, _)| is_declared(of));
+    let first = declaring.next();
+    if let (Some((_, entry)), None) = (first, declaring.next()) {
+        return Ok((entry, value));
     }
 
-    // A client of release 0.1.5 or earlier sends no name.
-    if !name.is_empty()
-        && let Some(sent) = cbor::decode::<Option<String>>(name, DEFAULT_NESTING_MAX)?
-    {
-        warnings.give(|| other_name(&query, &sent));
+    let mut matches = Vec::new();
+    let mut like = None;
+    let mut unreadable = None;
+    for (of, entry) in served.iter().filter(|(of, _)| first.is_none() || is_declared(of)) {
+        match ((of.read_name)(value), sent.as_deref()) {
+            (Ok(own), Some(sent)) if own.text() != sent => like = like.or(Some(own.text())),
+            (Ok(Name::Struct(own)), None) if !name.is_empty() => like = like.or(Some(own)),
+            (Ok(_), _) => matches.push((of, entry)),
+            (Err(error), None) => unreadable = unreadable.or(Some(error)),
+            (Err(error), Some(_)) if first.is_some() || of.declared.is_none() => {
+                unreadable = unreadable.or(Some(error));
+            }
+            (Err(_), Some(_)) => {}
+        }
     }
-    Ok(query)
+
+    match (&matches[..], like, unreadable) {
+        ([(_, entry)], ..) => Ok((*entry, value)),
+        ([], None, Some(error)) if sent.is_none() || first.is_some() => Err(error.into()),
+        ([], like, unreadable) => Err(Unmatched::Unknown {
+            sent: sent.unwrap_or_else(|| "null".to_owned()),
+            served: listed(served.iter().map(|(of, _)| of)),
+            like: like.unwrap_or(".."),
+            // A type that declares no name may have been meant.
+            detail: unreadable.map_or_default(|error| format!(". Otherwise: {error}")),
+        }),
+        _ => Err(Unmatched::Ambiguous(listed(matches.iter().map(|(of, _)| *of)))),
+    }
 }
 
-/// Two structs can have the same fields and answer type, so only the name tells them apart.
-fn other_name<Q: Serialize + DeserializeOwned>(query: &Q, sent: &str) -> Option<Problem> {
-    let served = outer_name(query, Some(sent));
-    let served = served.filter(|served| *served != sent && !is_tagged_enum::<Q>())?;
+fn listed<'a>(types: impl Iterator<Item = &'a QueryType>) -> String {
+    types.map(QueryType::shown).collect::<Vec<_>>().join(", ")
+}
 
-    let cause = format!("a client's query `{sent:.100}` was answered as a `{served}`");
-    let remedy = format!(
-        "if they are different queries, make both variants of one enum; otherwise nothing is wrong, \
-         and `#[serde(rename = \"{served}\")]` on the client's type avoids this warning"
-    );
-    Some(Problem::warning("query_name_differs", cause, remedy))
+/// Decodes a query's value. It may ignore only the fields that this release has `removed`.
+pub(super) fn decode<Q: Serialize + DeserializeOwned>(
+    value: &[u8],
+    removed: &[&str],
+) -> Result<Q, CodecError> {
+    let (query, may_have_loss) = inspect::decode::<Q>(value, DEFAULT_NESTING_MAX)?;
+    if may_have_loss {
+        compat::check_query(inspect::schema::<Q>(), value, removed).map_err(|lost| {
+            CodecError(format!(
+                "{lost}. If that is new, upgrade this node. If this release has removed it, list it \
+                 in `REMOVED_FIELDS`"
+            ))
+        })?;
+    }
+    Ok(query)
 }
 
 /// Returns the same query in a form that may meet a node's objection: without fields that hold
@@ -124,122 +152,4 @@ pub(super) fn revise<Q: Serialize + DeserializeOwned>(
     let revised =
         [&compat::strip(inspect::schema::<Q>(), value, objection).ok()?[..], name].concat();
     (revised.len() < bytes.len()).then_some(revised)
-}
-
-#[cfg(test)]
-mod tests {
-    use core::cell::RefCell;
-    use core::future::ready;
-
-    use futures::FutureExt as _;
-    use serde::Deserialize;
-
-    use super::super::read::{Answer, Query, Read, query_through};
-    use super::*;
-
-    /// How release 0.1.5 encodes any struct whose only field `n` is 3.
-    const UNNAMED: &[u8] = b"\xa1\x61n\x03";
-    const NAMED: &[u8] = b"\xa1\x61n\x03\x64Plus";
-
-    #[derive(Debug, Deserialize, PartialEq, Serialize)]
-    struct Plus {
-        n: u64,
-    }
-
-    impl Query<u64> for Plus {
-        type Answer = u64;
-
-        fn answer(self, state: &u64) -> u64 {
-            state + self.n
-        }
-    }
-
-    #[derive(Debug, Deserialize, PartialEq, Serialize)]
-    struct Add {
-        n: u64,
-    }
-
-    /// Returns the query, if a node decodes it, and the node's warnings.
-    fn read<Q: Serialize + DeserializeOwned>(bytes: &[u8]) -> (Option<Q>, Vec<Problem>) {
-        let warnings = Warnings::default();
-        let problems = warnings.problems.get_or_init(Problems::default);
-        let query = decode(bytes, &warnings).ok();
-        (query, problems.list())
-    }
-
-    fn receive<Q: Serialize + DeserializeOwned>(
-        sent: &(impl Serialize + DeserializeOwned),
-    ) -> (Option<Q>, Vec<Problem>) {
-        read(&encode(sent).expect("the query is valid").0)
-    }
-
-    /// Returns the client's result for `Plus { n: 3 }`, and all that it has sent to `node`.
-    fn ask(node: impl Fn(&[u8]) -> Result<Vec<u8>, CodecError>) -> (Option<u64>, Vec<Vec<u8>>) {
-        let requests = RefCell::new(Vec::new());
-        let send = |read: Read<u64>| {
-            let frame = postcard::to_vec(&read).expect("the read is remote");
-            let bytes: &[u8] = postcard::from_bytes(&frame).expect("it is a byte string");
-            requests.borrow_mut().push(bytes.to_vec());
-            assert!(requests.borrow().len() < 10, "the client keeps asking");
-            ready(Ok(Answer::new(node(bytes))))
-        };
-        let outcome = query_through(send, Plus { n: 3 }).now_or_never().expect("nothing waits");
-        (outcome.ok(), requests.take())
-    }
-
-    #[test]
-    fn node_that_serves_another_struct_answers_the_first_request() {
-        let warnings = Warnings::default();
-        let (answer, requests) = ask(|bytes| cbor::encode(&decode::<Add>(bytes, &warnings)?.n));
-        assert_eq!(answer, Some(3));
-        assert_eq!(requests, [NAMED]);
-    }
-
-    #[test]
-    fn client_of_0_1_5_is_served_under_any_name() {
-        assert_eq!(read(UNNAMED), (Some(Plus { n: 3 }), Vec::new()));
-        assert_eq!(read(UNNAMED), (Some(Add { n: 3 }), Vec::new()));
-    }
-
-    #[test]
-    fn warning_of_a_renamed_struct_names_the_line_that_avoids_it() {
-        #[derive(Deserialize, Serialize)]
-        #[serde(rename = "Plus")]
-        struct Corrected {
-            n: u64,
-        }
-
-        let (query, warnings) = receive(&Add { n: 3 });
-        assert_eq!(query, Some(Plus { n: 3 }));
-        assert!(warnings[0].remedy.contains(r#"#[serde(rename = "Plus")]"#), "{warnings:?}");
-        assert_eq!(receive(&Corrected { n: 3 }), (Some(Plus { n: 3 }), Vec::new()));
-    }
-
-    #[test]
-    fn enum_is_identified_by_its_variant_unless_it_is_untagged() {
-        macro_rules! warnings_of_answered {
-            ($($form:tt)*) => {{
-                #[derive(Deserialize, Serialize)]
-                #[serde($($form)*)]
-                enum Sent {
-                    Plus { n: u64 },
-                    Times { n: u64 },
-                }
-
-                #[derive(Deserialize, Serialize)]
-                #[serde($($form)*)]
-                enum Served {
-                    Plus { n: u64 },
-                }
-
-                let queries = [Sent::Plus { n: 3 }, Sent::Times { n: 3 }];
-                let received = queries.map(|query| receive::<Served>(&query));
-                received.map(|(query, warnings)| query.map(|_| warnings.len()))
-            }};
-        }
-
-        assert_eq!(warnings_of_answered!(tag = "kind"), [Some(0), None]);
-        assert_eq!(warnings_of_answered!(tag = "kind", content = "of"), [Some(0), None]);
-        assert_eq!(warnings_of_answered!(untagged), [Some(1), Some(1)]);
-    }
 }

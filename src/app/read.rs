@@ -1,6 +1,6 @@
 //! Reads of an app's state: closures in the same process, and [`Query`] values from remote clients.
 
-use core::any::type_name;
+use core::any::TypeId;
 use core::fmt;
 use std::sync::Arc;
 
@@ -10,9 +10,8 @@ use paxos_core::ids::Slot;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
-use super::query::{self, Warnings};
+use super::query::{self, QueryType};
 use super::reply::ByteString;
-use crate::base::problem::Problems;
 use crate::low_level::node::client::Client;
 use crate::types::codec::{Cbor, CodecError, CommandCodec as _, DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::{ClientError, Incompatibility, Rejection};
@@ -25,11 +24,12 @@ const UNREAD_QUERY: &str = "this node's release cannot read the query: ";
 /// Precedes a query that also asks for its state's slot. No CBOR item begins with it.
 const WITH_SLOT: u8 = 0xff;
 
-/// A read-only request that a remote client can send, usually an enum of all the app's queries.
-/// Code in the node's own process reads with a closure instead.
+/// A read-only request that a remote client can send. Code in the node's own process reads with a
+/// closure instead.
 ///
-/// A node refuses a query with a field that its own type lacks, unless the field holds its default.
-/// The client gets [`Rejection::Unsupported`].
+/// A node answers it as the registered type that has the same name for serde. It refuses a query
+/// of any other name, and one with a field that its own type lacks, unless the field holds its default
+/// or is in [`super::App::REMOVED_FIELDS`]. The client then gets [`Rejection::Unsupported`].
 pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
     /// The result of the query.
     type Answer: Serialize + DeserializeOwned;
@@ -82,7 +82,7 @@ impl<A> Read<A> {
         })))
     }
 
-    /// Encodes `query` for a node whose [`QueryHandler`] is set to its type.
+    /// Encodes `query` for a node whose [`QueryHandler`] has its type.
     pub(crate) fn of_query(query: impl Query<A>) -> Result<Self, ClientError> {
         let encoded = query::encode(&query);
         drop(query);
@@ -260,64 +260,54 @@ impl fmt::Debug for Answer {
     }
 }
 
-type Handler<A> = fn(&A, &[u8], &Warnings) -> Result<Bytes, Failure>;
+/// Answers a query's value. It also takes the names of the fields that the release has removed.
+type Handler<A> = fn(&A, &[u8], &[&str]) -> Result<Bytes, Failure>;
 
-/// The [`Query`] type that a node answers. It can be set while the node runs.
-pub(crate) struct QueryHandler<A>(Arc<Shared<A>>);
+/// The [`Query`] types that a node answers. More can be added while the node runs.
+pub(crate) struct QueryHandler<A>(Arc<RwLock<ServedTypes<A>>>);
 
-/// The groups of a kind share the type, but not the warnings.
-struct Shared<A> {
-    served: Arc<RwLock<Option<Served<A>>>>,
-    warnings: Warnings,
-}
+type ServedTypes<A> = Vec<(QueryType, Served<A>)>;
 
 struct Served<A> {
-    type_name: &'static str,
+    id: TypeId,
     handler: Handler<A>,
+    removed: &'static [&'static str],
 }
 
 impl<A> QueryHandler<A> {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Shared { served: Arc::default(), warnings: Warnings::default() }))
+        Self(Arc::default())
     }
 
-    /// Returns a handler of the same type of queries, for another replica.
-    pub(crate) fn for_replica(&self) -> Self {
-        Self(Arc::new(Shared { served: Arc::clone(&self.0.served), warnings: Warnings::default() }))
-    }
-
-    /// Sets where this replica warns of queries that differ from the type.
-    pub(crate) fn warn_in(&self, problems: &Problems) {
-        self.0.warnings.problems.get_or_init(|| problems.clone());
-    }
-
-    /// Decodes all later remote queries as `Q`.
-    pub(crate) fn set<Q: Query<A>>(&self) {
-        let handler: Handler<A> = |state, query, warnings| {
-            let query = query::decode::<Q>(query, warnings);
+    /// Answers the remote queries that have the name of `Q`, and ignores their `removed` fields.
+    pub(crate) fn add<Q: Query<A>>(&self, removed: &'static [&'static str]) {
+        let handler: Handler<A> = |state, value, removed| {
+            let query = query::decode::<Q>(value, removed);
             let query = query.map_err(|error| Failure::Unread(error.to_string()))?;
             Ok(Cbor.encode_short_lived(&query.answer(state))?)
         };
-        let type_name = type_name::<Q>();
+        let id = TypeId::of::<Q>();
 
-        let mut served = self.0.served.write();
-        let replaced = served.replace(Served { type_name, handler }).map(|old| old.type_name);
-        if let Some(replaced) = replaced.filter(|replaced| *replaced != type_name) {
-            tracing::warn!(
-                "a node serves one query type, so `{type_name}` replaces `{replaced}`; to answer \
-                 both, make them variants of one enum"
-            );
+        let mut all = self.0.write();
+        if all.iter().all(|(_, served)| served.id != id) {
+            all.push((QueryType::of::<Q>(), Served { id, handler, removed }));
         }
     }
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Bytes, Failure> {
-        let served = self.0.served.read();
-        let handler = served.as_ref().map(|served| served.handler);
-        drop(served);
+        let all = self.0.read();
+        if all.is_empty() {
+            let unset = "this node answers no remote queries; give it a `paxos::app::Query` type \
+                         with `serve_queries` or, for a created group, `Kinds::queries`";
+            return Err(Failure::Other(unset.to_owned()));
+        }
 
-        let unset = "this node answers no remote queries; give it a `paxos::app::Query` type with \
-                     `serve_queries` or, for a created group, `Kinds::queries`";
-        handler.ok_or_else(|| Failure::Other(unset.to_owned()))?(state, query, &self.0.warnings)
+        let selected = query::select(&all, query);
+        let (&Served { handler, removed, .. }, value) =
+            selected.map_err(|unmatched| Failure::Unread(unmatched.to_string()))?;
+        // A slow query must not keep the program from adding a type.
+        drop(all);
+        handler(state, value, removed)
     }
 }
 
@@ -346,7 +336,7 @@ pub(crate) async fn read_with<A, T: Send + 'static>(
     Ok(result.take().expect("an answered read has run its closure"))
 }
 
-/// Has `send` take `query` to a node whose [`QueryHandler`] is set to `Q`.
+/// Has `send` take `query` to a node whose [`QueryHandler`] has `Q`.
 pub(crate) async fn query_through<
     A,
     Q: Query<A>,

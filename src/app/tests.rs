@@ -179,7 +179,7 @@ async fn remote_client_gets_self_describing_replies_and_answers() {
     let get = |key| query_through(|read| client.query(read), Get(key));
     let unset = get(1).await.unwrap_err().to_string();
     assert!(unset.contains("answers no remote queries"), "{unset}");
-    queries.set::<Get>();
+    queries.add::<Get>(&[]);
     assert_eq!((get(1).await, get(2).await), (Ok(Some(Value::Null)), Ok(None)));
     let closure = client.query(Read::new(|_| ())).await.unwrap_err().to_string();
     assert!(closure.contains("a closure cannot be sent"), "{closure}");

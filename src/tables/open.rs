@@ -88,14 +88,9 @@ impl Kinds {
     pub fn tables<A: TableApp>(mut self, kind: &str) -> Self {
         let queries = self.query_handler::<Tables<A>>();
         self.machine_queries::<Tables<A>>().register(kind, move |group, builder, settings, dir| {
-            let queries = queries.for_replica();
             let open = opening::<A>(settings, group, queries.clone());
             let dir = dir.clone();
-            async move {
-                let node = dir.start(builder, open).await?;
-                queries.warn_in(node.problems());
-                Ok(node)
-            }
+            async move { Ok(dir.start(builder, open).await?) }
         })
     }
 }

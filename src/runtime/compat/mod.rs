@@ -172,10 +172,7 @@ impl Checker {
 
     /// Returns whether this release has given up a field on purpose, if no later release has it.
     fn has_removed(&self, loss: &Loss, is_of_earlier: bool) -> bool {
-        let name = loss.path.rsplit('.').next();
-        let is_listed =
-            loss.kind != LossKind::Value && name.is_some_and(|name| self.removed.contains(&name));
-        is_listed
+        is_listed(loss, self.removed)
             || is_of_earlier
                 && loss.kind == LossKind::Field
                 && !self.lineage.lock().lists_removals(self.release)
@@ -271,12 +268,20 @@ impl Checker {
     }
 }
 
-/// Fails with an objection if this release ignores a part of a query.
+/// Returns whether a loss is that of a field with one of these names.
+fn is_listed(loss: &Loss, names: &[&str]) -> bool {
+    let name = loss.path.rsplit('.').next();
+    loss.kind != LossKind::Value && name.is_some_and(|name| names.contains(&name))
+}
+
+/// Fails with an objection if this release ignores a part of a query that it has not `removed`.
 #[cfg(feature = "service")]
-pub(crate) fn check_query(schema: Schema, query: &[u8]) -> Result<(), String> {
+pub(crate) fn check_query(schema: Schema, query: &[u8], removed: &[&str]) -> Result<(), String> {
     // A node need not be able to serialize its queries.
     let Ok(copy) = (schema.reencode)(query) else { return Ok(()) };
-    refuse(&probe::losses(schema, query, &copy))
+    let mut losses = probe::losses(schema, query, &copy);
+    losses.retain(|loss| !is_listed(loss, removed));
+    refuse(&losses)
 }
 
 /// Returns whether every command is valid CBOR, so that some release may be able to decode it.

@@ -155,14 +155,11 @@ impl Kinds {
             kind,
             move |group, builder, settings, dir| {
                 let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
-                let queries = queries.for_replica();
                 let machine = machine.with_queries(queries.clone());
                 let checked = dir.check_no_tables();
                 async move {
                     checked?;
-                    let node = builder.start(machine).await?;
-                    queries.warn_in(node.problems());
-                    Ok(node)
+                    Ok(builder.start(machine).await?)
                 }
             },
         )
@@ -232,9 +229,9 @@ impl Kinds {
     }
 
     /// Lets [`crate::Group`] handles send queries of type `Q` to the groups of all kinds that run
-    /// `A`. An app has one query type, usually an enum; a later call replaces it.
+    /// `A`. Call it for each type. Each needs a name of its own: see [`Query`].
     pub fn queries<A: AppType, Q: Query<A::State>>(mut self) -> Self {
-        self.query_handler::<A>().set::<Q>();
+        self.query_handler::<A>().add::<Q>(A::Machine::removed_fields());
         self
     }
 

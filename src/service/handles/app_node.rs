@@ -11,6 +11,7 @@ use crate::service::error::ServiceError;
 use crate::service::handles::service::Service;
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
 use crate::types::error::ClientError;
+use crate::types::machine::StateMachine as _;
 use crate::types::request::Consistency;
 
 /// A node that replicates an [`App`](crate::App), started by [`crate::open`]. Cheap to clone.
@@ -52,7 +53,6 @@ impl<A: AppType> Deref for AppNode<A> {
 
 impl<A: AppType> AppNode<A> {
     pub(crate) fn new(service: Service<A::Machine>, queries: QueryHandler<A::State>) -> Self {
-        queries.warn_in(&service.parts.state.problems);
         Self { group: Group::main(&service.parts.routing), service, queries }
     }
 
@@ -133,9 +133,9 @@ impl<A: AppType> AppNode<A> {
         Ok(self.node().expect("a ready node is a member").commands_from(slot))
     }
 
-    /// Answers [`crate::AppClient::query`] with queries of type `Q`, instead of any earlier type.
-    /// Call it on every node, right after [`crate::open`].
+    /// Answers [`crate::AppClient::query`] with queries of type `Q`. Call it for each type, on every
+    /// node, right after [`crate::open`]. Each type needs a name of its own: see [`Query`].
     pub fn serve_queries<Q: Query<A::State>>(&self) {
-        self.queries.set::<Q>();
+        self.queries.add::<Q>(A::Machine::removed_fields());
     }
 }

@@ -1,11 +1,11 @@
-//! A node answers each query that it can decode, and warns if that differs from its own type.
+//! A node answers a query only as the type of that name, and only if it reads all of it.
 
 use bytes::Bytes;
 use paxos::app::{Query, Read};
 use paxos::sim::simulate;
-use paxos::{ClientError, GroupId, Kinds, Opener, Rejection, SessionToken};
+use paxos::{App, ClientError, Context, GroupId, Kinds, Opener, Rejection, SessionToken};
 use serde::{Deserialize, Serialize};
-use testkit::{PATIENCE, eventually, until_within};
+use testkit::eventually;
 
 use crate::support::counters::{Counter, next, patient_cluster, start_counters};
 
@@ -48,13 +48,32 @@ enum Wrapped {
 #[derive(Deserialize, Serialize)]
 struct Served(Plus);
 
+/// Serde gives a struct with `flatten` no name.
+#[derive(Deserialize, Serialize)]
+struct Flat {
+    #[serde(flatten)]
+    plus: Plus,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(tag = "kind")]
+enum Tagged {
+    Plus { n: u64 },
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(tag = "kind")]
+enum OtherTagged {
+    Plus { n: u64 },
+}
+
 #[derive(Deserialize, Serialize)]
 enum Request {
     Total,
 }
 
 #[derive(Deserialize, Serialize)]
-enum Renamed {
+enum Doubled {
     Total,
 }
 
@@ -76,9 +95,12 @@ answers! {
     StrictPlus => |StrictPlus { n }, total| total + n,
     Times => |Times { n }, total| total * n,
     NextPlus => |it, total| (it.factor * (total + it.n)).min(it.at_most.unwrap_or(u64::MAX)),
-    Served => |Served(Plus { n }), total| total + n,
+    Served => |Served(Plus { n }), total| total + 10 * n,
+    Flat => |Flat { plus }, total| total + 100 * plus.n,
+    Tagged => |Tagged::Plus { n }, total| total + 1000 * n,
+    OtherTagged => |OtherTagged::Plus { n }, total| total + 2000 * n,
     Request => |_, total| total,
-    Renamed => |_, total| total,
+    Doubled => |_, total| 2 * total,
     Wrapped => |Wrapped::Plus(Plus { n }), total| total + n,
 }
 
@@ -90,10 +112,78 @@ fn assert_unsupported(outcome: Result<u64, ClientError>, expected: &str) {
 }
 
 #[test]
-fn query_with_a_new_field_is_refused_and_one_of_another_name_is_answered_with_a_warning() {
+fn types_that_read_the_same_bytes_are_each_refused_until_they_are_served() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        node.execute(4).await.unwrap();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+
+        macro_rules! serve_in_turn {
+            ($($type:ty: $query:expr => $answer:expr,)*) => {
+                $(
+                    assert_unsupported(client.query($query).await, "#[serde(rename");
+                    node.serve_queries::<$type>();
+                    node.serve_queries::<$type>();
+                )*
+                $(assert_eq!(client.query($query).await, Ok($answer));)*
+            };
+        }
+        serve_in_turn! {
+            Served: Served(Plus { n: 3 }) => 34,
+            Plus: Plus { n: 3 } => 7,
+            Times: Times { n: 3 } => 12,
+            Flat: Flat { plus: Plus { n: 3 } } => 304,
+            Tagged: Tagged::Plus { n: 3 } => 3004,
+            OtherTagged: OtherTagged::Plus { n: 3 } => 6004,
+            Request: Request::Total => 4,
+            Doubled: Doubled::Total => 8,
+        }
+
+        node.serve_queries::<NextPlus>();
+        assert_unsupported(client.query(Plus { n: 3 }).await, "a name of its own");
+    });
+}
+
+#[test]
+fn field_that_the_release_lists_as_removed_is_ignored() {
+    #[derive(Default, Deserialize, Serialize)]
+    struct Uncapped;
+
+    impl App for Uncapped {
+        type Command = u64;
+        type Reply = u64;
+        const REMOVED_FIELDS: &[&str] = &["at_most"];
+
+        fn apply(&mut self, _: &Context, amount: u64) -> u64 {
+            amount
+        }
+    }
+
+    impl Query<Uncapped> for Plus {
+        type Answer = u64;
+
+        fn answer(self, _: &Uncapped) -> u64 {
+            self.n
+        }
+    }
+
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = cluster.start(Uncapped::default).await.unwrap().remove(0);
+        node.serve_queries::<Plus>();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+
+        let capped = NextPlus { n: 3, at_most: Some(2), factor: 1 };
+        assert_eq!(client.query(capped).await, Ok(3));
+        assert_unsupported(client.query(NextPlus { factor: 0, ..capped }).await, "REMOVED_FIELDS");
+    });
+}
+
+#[test]
+fn query_with_a_new_field_is_refused_also_by_an_untagged_enum_of_its_type() {
     simulate(async {
         for serve in [
-            paxos::AppNode::<Counter>::serve_queries::<Served>,
             paxos::AppNode::<Counter>::serve_queries::<Plus>,
             paxos::AppNode::<Counter>::serve_queries::<Wrapped>,
         ] {
@@ -101,21 +191,9 @@ fn query_with_a_new_field_is_refused_and_one_of_another_name_is_answered_with_a_
             let node = start_counters(&cluster).await.remove(0);
             node.execute(4).await.unwrap();
             let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
-            let causes = || {
-                let problems = node.probes().problems().list().into_iter();
-                let warnings = problems.filter(|problem| problem.name.starts_with("query_"));
-                warnings.map(|problem| problem.cause).collect::<Vec<_>>()
-            };
-
-            node.serve_queries::<Renamed>();
-            assert_eq!(client.query(Request::Total).await, Ok(4));
             serve(&node);
             assert_eq!(client.query(Plus { n: 1 }).await, Ok(5));
-            assert_eq!(causes(), [""; 0]);
-
-            assert_eq!(client.query(Times { n: 1 }).await, Ok(5));
-            let [name] = &causes()[..] else { panic!("{:?}", causes()) };
-            assert!(name.contains("`Times`"), "{name}");
+            assert_unsupported(client.query(Times { n: 1 }).await, r#"#[serde(rename = "Plus")]"#);
 
             let plain = NextPlus::default();
             assert_eq!(client.query(plain).await, Ok(5));
@@ -151,10 +229,11 @@ fn type_that_denies_unknown_fields_refuses_only_those_in_use() {
 }
 
 #[test]
-fn host_warns_of_a_query_to_a_created_group() {
+fn created_group_answers_each_of_its_types() {
     simulate(async {
         let cluster = patient_cluster(1);
         let kinds = Kinds::new().app("counter", |_| Counter(4)).queries::<Counter, Plus>();
+        let kinds = kinds.queries::<Counter, Times>();
         let host = Opener::new(cluster.settings(0)).kinds(kinds).host().await.unwrap();
         host.serve_clients();
         let id = GroupId::new(7);
@@ -162,9 +241,8 @@ fn host_warns_of_a_query_to_a_created_group() {
 
         let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
         let group = client.group::<Counter>(id).await.unwrap();
-        assert_eq!(group.query(Times { n: 1 }).await, Ok(5));
-        let warns = || host.prometheus().contains("query_name_differs");
-        until_within(PATIENCE, "the warning", warns).await;
+        assert_eq!(group.query(Plus { n: 3 }).await, Ok(7));
+        assert_eq!(group.query(Times { n: 3 }).await, Ok(12));
     });
 }
 
@@ -174,8 +252,16 @@ fn node_reads_the_queries_of_earlier_clients_and_refuses_invalid_ones() {
         let cluster = patient_cluster(1);
         let node = start_counters(&cluster).await.remove(0);
         node.serve_queries::<Plus>();
+        node.serve_queries::<Request>();
 
-        let cases: [(&[u8], _); 8] = [
+        let read = async |bytes| {
+            let sent = postcard::to_vec(&Bytes::from_static(bytes)).unwrap();
+            let read: Read<Counter> = postcard::from_bytes(&sent).unwrap();
+            node.node().unwrap().client().query(read).await.unwrap().decode::<u64>().ok()
+        };
+        let cases: [(&[u8], _); 10] = [
+            (b"\x65Total\xf6", Some(0)),
+            (b"\xa1\x61n\x03\xf6", None),
             (b"\xa1\x61n\x03\x64Plus", Some(3)),
             (b"\xa1\x61n\x03", Some(3)),
             (b"\xa2\x61n\x03\x61x\x01", None),
@@ -186,10 +272,13 @@ fn node_reads_the_queries_of_earlier_clients_and_refuses_invalid_ones() {
             (b"", None),
         ];
         for (bytes, expected) in cases {
-            let sent = postcard::to_vec(&Bytes::from_static(bytes)).unwrap();
-            let read: Read<Counter> = postcard::from_bytes(&sent).unwrap();
-            let answer = node.node().unwrap().client().query(read).await.unwrap();
-            assert_eq!(answer.decode::<u64>().ok(), expected, "{bytes:x?}");
+            assert_eq!(read(bytes).await, expected, "{bytes:x?}");
         }
+
+        // Without a name, nothing tells two types apart that read the same bytes.
+        node.serve_queries::<Times>();
+        node.serve_queries::<Doubled>();
+        assert_eq!(read(b"\xa1\x61n\x03").await, None);
+        assert_eq!(read(b"\x65Total\xf6").await, None);
     });
 }

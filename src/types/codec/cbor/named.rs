@@ -1,6 +1,6 @@
 //! Encodes a value with the names of its types, which CBOR leaves out.
 
-use core::cell::{Cell, RefCell};
+use core::cell::RefCell;
 
 use serde::Serialize;
 
@@ -32,23 +32,4 @@ impl Named {
             .map_err(|fault| error::<T>("encode", fault))?;
         Ok(named.take())
     }
-}
-
-/// Returns the name of the value's struct or, if `preferred` is among them, of one that it only wraps.
-pub(crate) fn outer_name<T: Serialize>(value: &T, preferred: Option<&str>) -> Option<&'static str> {
-    let found = Cell::new(None);
-    let has_bytes = Cell::new(false);
-    let observer = |mark: Mark| {
-        if let Mark::Type(name) = mark
-            && !has_bytes.get()
-            && (found.get().is_none() || preferred == Some(name))
-        {
-            found.set(Some(name));
-        }
-    };
-
-    let output = Output(|bytes: &[u8]| has_bytes.set(has_bytes.get() || !bytes.is_empty()));
-    writer::write_observed(value, Form::Array, DEFAULT_NESTING_MAX, output, Some(&observer))
-        .ok()?;
-    found.get()
 }

@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - A page holds every event from the position that was asked for up to its `next`, in order.
+//! - A page has no command that failed, and ends before a slot whose effect its events would not show.
 //! - Records are self-contained, so pages can be cut and joined without decoding an event.
 
 use core::any::Any;
@@ -34,6 +35,7 @@ struct Header {
     /// Whether the command is the last of its slot.
     is_last: bool,
     clock: u64,
+    /// Only release 0.1.9 sends anything but `Some(false)`.
     is_error: Option<bool>,
     event_bytes: usize,
 }
@@ -96,11 +98,17 @@ fn undecodable(slot: Slot, error: CodecError) -> StreamEnd {
     StreamEnd::Undecodable { slot, what: error.0 }
 }
 
+/// Returns whether a command has had its effect. A feed must end where nobody can tell.
+pub(crate) fn has_succeeded<C>(applied: &AppliedCommand<C>) -> Result<bool, StreamEnd> {
+    let unknown = StreamEnd::Trimmed { first: applied.slot.next() };
+    applied.is_error.map(|is_error| !is_error).ok_or(unknown)
+}
+
 /// Appends the record of a command, unless `select` hides it.
 fn append<C, E: Serialize + DeserializeOwned>(
     records: &mut Vec<u8>,
     applied: AppliedCommand<C>,
-    select: &impl Fn(C) -> Option<E>,
+    select: impl FnOnce(C) -> Option<E>,
 ) -> Result<(), StreamEnd> {
     let AppliedCommand { slot, index, clock, command, is_error, position } = applied;
     let encoded = catching(|| select(command).as_ref().map(cbor::encode).transpose());
@@ -126,7 +134,8 @@ fn append<C, E: Serialize + DeserializeOwned>(
 async fn read_page<C: 'static, E: Serialize + DeserializeOwned>(
     mut commands: CommandStream<C>,
     from: FeedPosition,
-    select: &impl Fn(C) -> Option<E>,
+    uses_level: bool,
+    select: &impl Fn(C, u32) -> Option<E>,
 ) -> Result<Page, StreamEnd> {
     let mut records = Vec::new();
     let mut next = from;
@@ -135,8 +144,12 @@ async fn read_page<C: 'static, E: Serialize + DeserializeOwned>(
         while records.len() < PAGE_BYTES {
             let applied = commands.next_loaded().await?;
             let is_done = applied.is_none();
-            if let Some(applied) = applied.filter(|it| from.at(it.slot, it.index) >= from) {
-                append(&mut records, applied, select)?;
+            if let Some(applied) = applied.filter(|it| from.at(it.slot, it.index) >= from)
+                && has_succeeded(&applied)?
+            {
+                let level = if uses_level { commands.level() } else { Some(0) };
+                let level = level.ok_or(StreamEnd::Trimmed { first: applied.slot.next() })?;
+                append(&mut records, applied, |command| select(command, level))?;
             }
 
             let reached = commands.position();
@@ -168,16 +181,31 @@ impl Selection {
     pub(crate) fn new<M: StateMachine, E: Serialize + DeserializeOwned + 'static>(
         select: impl Fn(M::Command) -> Option<E> + Send + Sync + 'static,
     ) -> Self {
+        Self::of::<M, E>(false, move |command, _| select(command))
+    }
+
+    /// Also gives `select` the level at which the command was applied.
+    pub(crate) fn with_level<M: StateMachine, E: Serialize + DeserializeOwned + 'static>(
+        select: impl Fn(M::Command, u32) -> Option<E> + Send + Sync + 'static,
+    ) -> Self {
+        Self::of::<M, E>(true, select)
+    }
+
+    fn of<M: StateMachine, E: Serialize + DeserializeOwned + 'static>(
+        uses_level: bool,
+        select: impl Fn(M::Command, u32) -> Option<E> + Send + Sync + 'static,
+    ) -> Self {
         let select = Arc::new(select);
         Self(Arc::new(move |node, from| {
             let node: &Node<M> = node.downcast_ref().expect("a feed is found by its node's type");
-            let commands = node.commands_from(from.slot);
+            let commands = node.commands_for_page(from.slot);
             let select = Arc::clone(&select);
-            Box::pin(async move { read_page(commands, from, &*select).await })
+            Box::pin(async move { read_page(commands, from, uses_level, &*select).await })
         }))
     }
 
-    /// Reads the page that begins at `from`, once `node` has applied that slot.
+    /// Reads the page that begins at `from`, once `node` has applied that slot. It ends before a slot that
+    /// is not confirmed.
     pub(crate) fn read(&self, node: &dyn Any, from: FeedPosition) -> Reading {
         (self.0)(node, from)
     }
@@ -208,7 +236,7 @@ mod tests {
     #[test]
     fn golden_record_decodes_only_when_complete() {
         let mut records = Vec::new();
-        append(&mut records, applied(START, 9, true), &Some).expect("a number encodes");
+        append(&mut records, applied(START, 9, true), Some).expect("a number encodes");
         assert_eq!(records, b"\x01\x00\x01\x09\x01\x00\x01\x09");
 
         for end in 1..records.len() {
@@ -229,7 +257,7 @@ mod tests {
                 let command = applied(next, rng.bits() >> (rng.bits() % 64), rng.chance(300));
                 next = command.position;
                 commands.push(command.clone());
-                append(&mut records, command, &select).expect("a number encodes");
+                append(&mut records, command, select).expect("a number encodes");
             }
 
             for (count, before) in commands.iter().enumerate() {

@@ -41,8 +41,8 @@ pub struct Replicated<A> {
     state: Arc<RwLock<A>>,
     /// The slot of the last batch since a restore, or zero. Changed only under the write lock.
     slot: Arc<AtomicU64>,
-    /// The slot of the last batch or restored snapshot.
-    changed: Slot,
+    /// The last slot that the state is known to include.
+    included: Slot,
     /// The highest clock of any applied batch.
     clock: LogClock,
     level: u32,
@@ -60,7 +60,7 @@ impl<A: App> Replicated<A> {
         Self {
             state: Arc::new(RwLock::new(state)),
             slot: Arc::default(),
-            changed: Slot::ZERO,
+            included: Slot::ZERO,
             clock: LogClock::default(),
             level: 0,
             host_level: None,
@@ -158,7 +158,7 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
-        self.changed = batch.slot;
+        self.included = batch.slot;
         self.clock = self.clock.max(batch.clock);
         let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
@@ -170,7 +170,12 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn query(&self, read: Read<A>) -> Answer {
-        read.answer(&self.state(), self.changed, &self.queries)
+        read.answer(&self.state(), self.included, &self.queries)
+    }
+
+    fn skipped(&mut self, through: Slot) {
+        // After a recovery, a feed cannot begin in the slots that were skipped up to the floor.
+        self.included = through;
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {
@@ -248,7 +253,7 @@ impl<A: App> StateMachine for Replicated<A> {
             Ok(clock)
         };
         self.clock = on_thread(replace).await.map_err(SnapshotError::Io)?;
-        self.changed = at;
+        self.included = at;
         Ok(())
     }
 }

@@ -45,6 +45,7 @@ use crate::types::machine::files::StateFiles;
 use crate::types::machine::founding::Founding;
 use crate::types::machine::hooks::{Hooks, TableHooks, TableMachine};
 use crate::types::machine::migrations::Migrations;
+use crate::types::machine::outcomes::Outcomes;
 use crate::types::machine::{
     AnswerQueries, Batch, CommandSpans, MigrationStatus, SnapshotError, SnapshotStream,
     StateDigest, StateMachine,
@@ -227,7 +228,12 @@ impl<A: TableApp> TableMachine for Tables<A> {
     ) -> BoxFuture<'_, ()> {
         let take = move |tx: &mut Transaction, cx: &Context| {
             let began = cpu_time();
-            (A::migration_step(tx, cx, step).err(), cpu_time().saturating_sub(began))
+            let before = tx.visible_digest();
+            let obstacle = A::migration_step(tx, cx, step).err();
+            if tx.visible_digest() != before {
+                tx.outcomes_mut().migrated = slot;
+            }
+            (obstacle, cpu_time().saturating_sub(began))
         };
         Box::pin(async move {
             let (obstacle, cost) = self.apply_slot(slot, clock, take).await;
@@ -235,6 +241,10 @@ impl<A: TableApp> TableMachine for Tables<A> {
                 pacing.on_step(&self.store.view(), step.rows, cost, obstacle);
             }
         })
+    }
+
+    fn outcomes(&self) -> Outcomes {
+        self.store.state().summary.outcomes.clone()
     }
 
     fn objection_to_apps(&self) -> &'static str {
@@ -267,7 +277,12 @@ impl<A: TableApp> StateMachine for Tables<A> {
             tx.collision.clone_from(&collision);
             tx.plan = Some(plan.clone());
             let run = |(index, command)| {
-                Reply::of(tx.run_command(|tx| spans.in_scope(index, || A::apply(tx, cx, command))))
+                let outcome =
+                    tx.run_command(|tx| spans.in_scope(index, || A::apply(tx, cx, command)));
+                if !matches!(outcome, Ok(Ok(_))) {
+                    tx.outcomes_mut().add_failure(slot, index);
+                }
+                Reply::of(outcome)
             };
             commands.drain(..).enumerate().map(run).collect()
         };

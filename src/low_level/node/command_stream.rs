@@ -18,8 +18,10 @@ use futures::stream::{self, Stream};
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Value;
 
+use crate::equal_states::migration_step;
 use crate::low_level::node::applied_stream::{AppliedSlot, AppliedStream};
 use crate::low_level::node::{FeedPosition, Node, NodeIdentity};
+use crate::runtime::pipeline::unapplied::SlotRecord;
 use crate::runtime::shared::Shared;
 use crate::types::error::StreamEnd;
 use crate::types::machine::{Batch, StateMachine};
@@ -41,7 +43,8 @@ pub struct AppliedCommand<C> {
     /// The command or, in a change feed, the event that the node has selected for it.
     pub command: C,
     /// Whether a `TableApp` returned an error for it or refused it, so that it changed nothing.
-    /// `None` if the state on disk included it when this node started: replies are not stored.
+    /// `None` if the tables have it from before this node's start, and no longer know. A change feed
+    /// has only commands that succeeded, so there it is always `Some(false)`.
     pub is_error: Option<bool>,
     /// The position after this command, from which a change feed resumes.
     pub position: FeedPosition,
@@ -103,6 +106,12 @@ struct LogReader<C> {
     ready: VecDeque<AppliedCommand<C>>,
     /// That slot, if its outcomes may be those of this replica alone. Rules H22 and H28.
     unconfirmed: Option<Slot>,
+    /// Whether it makes a feed's page. It then ends at a step that has changed rows, and leaves the
+    /// wait for a confirmation to its caller.
+    is_for_page: bool,
+    /// The level of the current slot, if that is known.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only hosts serve feeds"))]
+    level: Option<u32>,
     /// Keeps the replica from skipping a backlog, which would end the stream. Rule N18.
     _token: Arc<()>,
 }
@@ -126,10 +135,20 @@ impl<M: StateMachine> Node<M> {
     /// the log, then new ones as they are applied.
     ///
     /// The stream ends with [`StreamEnd::Trimmed`] at a slot that was trimmed from the log, or that
-    /// is in a snapshot that this node restored, at startup or from a peer. The consumer must then
-    /// catch up from the state, and continue with the slot after it. An interim snapshot hides only the
-    /// slots up to the last duplicate that it includes.
+    /// is in a snapshot from a peer. The consumer must then catch up from the state, and continue with
+    /// the slot after it. The node's own snapshot hides, after a restart, only the slots up to the last
+    /// duplicate that it includes.
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
+        self.read_commands(slot, false)
+    }
+
+    /// Like [`Node::commands_from`], for one page of a change feed. Call [`until_confirmed`] first.
+    #[cfg(feature = "service")]
+    pub(crate) fn commands_for_page(&self, slot: Slot) -> CommandStream<M::Command> {
+        self.read_commands(slot, true)
+    }
+
+    fn read_commands(&self, slot: Slot, is_for_page: bool) -> CommandStream<M::Command> {
         let shared = self.shared();
         let slots = self.applied_from(slot);
         let NodeIdentity { cluster, group, .. } = self.identity;
@@ -141,6 +160,8 @@ impl<M: StateMachine> Node<M> {
             slots,
             ready: VecDeque::new(),
             unconfirmed: None,
+            is_for_page,
+            level: None,
         };
         CommandStream { source: Source::Log(Box::new(reader)), position, ended: None }
     }
@@ -150,16 +171,16 @@ fn is_unconfirmed(shared: &Shared, slot: Slot) -> bool {
     shared.unconfirmed_panic().is_some_and(|panic| panic <= slot) || shared.agreed.is_awaited(slot)
 }
 
-/// Fails if the replica is rebuilt instead.
-async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
+/// Waits until the outcomes of `slot` are not this replica's alone. Fails if it is rebuilt instead.
+pub(crate) async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
     while is_unconfirmed(shared, slot) {
         if shared.stopped.borrow().is_some() {
             return Err(StreamEnd::Stopped);
         }
-        shared.unapplied.positions(slot)?;
+        shared.unapplied.of(slot)?;
         shared.home.sleep(POLL_PAUSE).await;
     }
-    shared.unapplied.positions(slot).map(drop)
+    shared.unapplied.of(slot).map(drop)
 }
 
 impl<C: 'static> CommandStream<C> {
@@ -193,6 +214,15 @@ impl<C: 'static> CommandStream<C> {
     /// While [`next`](Self::next) waits, it also moves past the commands that a feed hides.
     pub fn position(&self) -> FeedPosition {
         self.position
+    }
+
+    /// Returns the level at which the state machine got the last command, if the node knows it.
+    #[cfg(feature = "service")]
+    pub(crate) fn level(&self) -> Option<u32> {
+        match &self.source {
+            Source::Log(reader) => reader.level,
+            Source::Feed(_) => None,
+        }
     }
 
     /// Waits for the next page. Call it only when the last one is used up. Cancel safe.
@@ -241,6 +271,9 @@ impl<C: 'static> LogReader<C> {
     ) -> Result<Option<AppliedCommand<C>>, StreamEnd> {
         loop {
             if let Some(slot) = self.unconfirmed {
+                if self.is_for_page {
+                    return Ok(None);
+                }
                 until_confirmed(&self.shared, slot).await?;
                 self.unconfirmed = None;
             }
@@ -259,13 +292,20 @@ impl<C: 'static> LogReader<C> {
     fn queue(&mut self, start: FeedPosition, value: &Value) -> Result<(), StreamEnd> {
         let slot = start.slot;
         self.unconfirmed = is_unconfirmed(&self.shared, slot).then_some(slot);
-        let [omitted, errors] = self.shared.unapplied.positions(slot)?;
+        let SlotRecord { omitted, errors, may_migrate, level } = self.shared.unapplied.of(slot)?;
+        self.level = level;
+        if self.is_for_page
+            && may_migrate
+            && matches!(value, Value::Batch(batch) if migration_step::decode(batch).is_some())
+        {
+            return Err(StreamEnd::Trimmed { first: slot.next() });
+        }
+
         if let AppliedSlot::Batch(batch) = self.slots.decode(slot, value, &omitted)? {
             let Batch { clock, commands, .. } = batch;
             let count = commands.len();
-            let is_known = self.shared.included.get().is_none_or(|included| slot > *included);
             let applied = |(index, command)| {
-                let is_error = is_known.then(|| errors.binary_search(&index).is_ok());
+                let is_error = errors.as_ref().map(|errors| errors.binary_search(&index).is_ok());
                 let position = start.after(slot, index, index + 1 == count);
                 AppliedCommand { slot, index, clock, command, is_error, position }
             };

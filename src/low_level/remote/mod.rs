@@ -18,7 +18,7 @@ use core::time::Duration;
 use std::io;
 use std::time::Instant;
 
-use bytes::{Buf as _, BytesMut};
+use bytes::Buf;
 use paxos_core::port::ClientLink;
 
 pub use self::client::RemoteClient;
@@ -54,11 +54,11 @@ enum LinkIo {
 fn poll_link(
     link: &mut dyn ClientLink,
     cx: &mut Context<'_>,
-    out: &mut BytesMut,
+    out: &mut impl Buf,
     into: Option<&mut [u8]>,
 ) -> Poll<io::Result<LinkIo>> {
-    if !out.is_empty()
-        && let Poll::Ready(wrote) = link.poll_write(cx, out)
+    if out.has_remaining()
+        && let Poll::Ready(wrote) = link.poll_write(cx, out.chunk())
     {
         return Poll::Ready(wrote.map(|bytes| {
             out.advance(bytes);

@@ -248,6 +248,16 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
     out[start..start + LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
 }
 
+/// Appends the frame of a successful answer up to its payload, which the caller must send next.
+pub(crate) fn encode_without_payload(out: &mut BytesMut, number: u64, done: &Done) {
+    let start = out.len();
+    let outcome = Ok(Done { slot: done.slot, payload: Bytes::new() });
+    encode(out, &Frame::Answer(Answer { number, outcome }));
+
+    let len = (out.len() - start - LENGTH_BYTES + done.payload.len()) as u32;
+    out[start..start + LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
+}
+
 fn put_greeting(
     out: &mut BytesMut,
     kind: u8,

@@ -317,7 +317,7 @@ fn full_lineage_fits_in_the_note_and_keeps_the_newest() {
     );
 
     let bytes = lineage.encode();
-    assert!(5 + (17 + bytes.len().div_ceil(24)) * 32 <= NOTE_BYTES_MAX);
+    assert!(5 + (18 + bytes.len().div_ceil(24)) * 32 <= NOTE_BYTES_MAX);
     assert_eq!(Lineage::decode(&bytes), Some(lineage));
     assert!((0..bytes.len()).all(|len| Lineage::decode(&bytes[..len]).is_none()));
 }

@@ -19,7 +19,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 
 use crate::runtime::history::chain::{Chain, HistoryDigest};
-use crate::runtime::history::checkpoint::{Checkpoints, InterimSlots};
+use crate::runtime::history::checkpoint::{Checkpoints, InterimSlots, PastSlots};
 use crate::runtime::history::frame::HistoryFrame;
 
 /// A peer that committed different values than this node. See [`crate::ComparisonStatus::history`].
@@ -212,6 +212,11 @@ impl HistoryCheck {
     /// Records in the note which snapshots are interim ones.
     pub(crate) fn set_interim(&mut self, slots: Option<InterimSlots>) {
         self.unsaved |= core::mem::replace(&mut self.checkpoints.interim, slots) != slots;
+    }
+
+    /// Records in the note what command streams need after a start from the next snapshot.
+    pub(crate) fn set_past(&mut self, past: PastSlots) {
+        self.unsaved |= self.checkpoints.past.replace(past) != Some(past);
     }
 
     /// Returns the note for the snapshot store, if it has changed. `stored` lists the store's

@@ -18,6 +18,19 @@ const ATTACHMENT_SLOT: u64 = u64::MAX;
 const CHUNK_BYTES: usize = 24;
 /// The slots of the interim snapshots are stored in the same way, as a digest of this slot.
 const INTERIM_SLOT: u64 = u64::MAX - 1;
+/// And so are the [`PastSlots`].
+const PAST_SLOT: u64 = u64::MAX - 2;
+
+/// What a command stream needs to know about the slots in a snapshot, which a start does not replay.
+/// These are facts about the log, so they hold for an older snapshot too.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct PastSlots {
+    /// No later slot up to `through` has a duplicate.
+    pub(crate) streams_after: Slot,
+    /// The slots from this one up to `through` have the same level.
+    pub(crate) level_since: Slot,
+    pub(crate) through: Slot,
+}
 
 /// The slots of a replica's interim snapshots: those above `base`, up to `through`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -58,6 +71,7 @@ pub(crate) struct Checkpoints {
     /// Other bytes that the node keeps in the note, padded to whole chunks.
     pub(super) attachment: Vec<u8>,
     pub(crate) interim: Option<InterimSlots>,
+    pub(crate) past: Option<PastSlots>,
 }
 
 impl Checkpoints {
@@ -112,6 +126,14 @@ impl Checkpoints {
             }
         }
 
+        if let Some(PastSlots { streams_after, level_since, through }) = self.past {
+            // Release 0.1.9 keeps this as a digest, and would rebase one whose `since` is a real slot.
+            let since = PAST_SLOT.saturating_sub(level_since.number());
+            for number in [since, PAST_SLOT, streams_after.number(), through.number()] {
+                out.put_u64_le(number);
+            }
+        }
+
         self.digests.iter().for_each(|digest| put_digest(*digest, &mut out));
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
@@ -148,6 +170,12 @@ impl Checkpoints {
                 let through = Slot::new(digest.clock.millis());
                 checkpoints.interim =
                     Some(InterimSlots { base, through, streams_after: digest.since });
+            } else if digest.slot.number() == PAST_SLOT {
+                checkpoints.past = Some(PastSlots {
+                    streams_after: Slot::new(digest.sum),
+                    level_since: Slot::new(PAST_SLOT - digest.since.number()),
+                    through: Slot::new(digest.clock.millis()),
+                });
             } else {
                 checkpoints.insert(digest);
             }
@@ -176,8 +204,9 @@ mod tests {
         assert!(checkpoints.attach(&(1..30).collect::<Vec<_>>()));
         let [base, streams_after, through] = [3, 7, 90].map(Slot::new);
         checkpoints.interim = Some(InterimSlots { base, through, streams_after });
+        checkpoints.past = Some(PastSlots { streams_after, level_since: base, through });
         let note = checkpoints.encode();
-        assert_eq!(note.len(), 1 + (CHECKPOINTS_MAX + 3) * 32 + 4);
+        assert_eq!(note.len(), 1 + (CHECKPOINTS_MAX + 4) * 32 + 4);
         assert_eq!(Checkpoints::decode(&note), Some(checkpoints));
 
         for index in 0..note.len() {

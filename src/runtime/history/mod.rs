@@ -11,5 +11,5 @@ mod frame;
 
 pub(crate) use self::check::HistoryCheck;
 pub use self::check::HistoryConflict;
-pub(crate) use self::checkpoint::{Checkpoints, InterimSlots};
+pub(crate) use self::checkpoint::{Checkpoints, InterimSlots, PastSlots};
 pub(crate) use self::frame::HistoryFrame;

@@ -255,6 +255,16 @@ impl Kinds {
         self
     }
 
+    /// Like [`Kinds::feed`], with the group's level, as in [`crate::Service::serve_feed_with_level`].
+    pub fn feed_with_level<T: GroupType, E: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        select: impl Fn(T::Request, u32) -> Option<E> + Send + Sync + 'static,
+    ) -> Self {
+        let selection = Selection::with_level::<T::Machine, E>(select);
+        self.feeds.insert(TypeId::of::<Node<T::Machine>>(), selection);
+        self
+    }
+
     /// Keeps remote clients out of the groups of a kind. Hosts still reach them.
     ///
     /// # Panics

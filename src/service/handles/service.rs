@@ -116,12 +116,23 @@ impl<M: StateMachine> Service<M> {
     ///
     /// `select` returns the event that consumers see of a command, or `None` to hide it. Pass `Some` to
     /// show every command to every client. It must give the same result on every node and at any
-    /// time, because it runs when a consumer asks.
+    /// time, because it runs when a consumer asks. A release that changes its results needs
+    /// [`Service::serve_feed_with_level`].
     pub fn serve_feed<E: Serialize + DeserializeOwned + 'static>(
         &self,
         select: impl Fn(M::Command) -> Option<E> + Send + Sync + 'static,
     ) {
         self.parts.routing.serve_feed(Selection::new::<M, E>(select));
+    }
+
+    /// Like [`Service::serve_feed`], but `select` also gets the level at which the command was applied,
+    /// as in [`crate::Context::level`]. A release keeps the old results below its new level, so all
+    /// nodes give the same events during its rollout.
+    pub fn serve_feed_with_level<E: Serialize + DeserializeOwned + 'static>(
+        &self,
+        select: impl Fn(M::Command, u32) -> Option<E> + Send + Sync + 'static,
+    ) {
+        self.parts.routing.serve_feed(Selection::with_level::<M, E>(select));
     }
 
     /// Returns this node as a host, which creates and finds the groups of the kinds that were given

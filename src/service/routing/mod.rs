@@ -34,7 +34,7 @@ use paxos_core::port::ClientLink;
 use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc};
 
-use self::feed::Pages;
+use self::feed::{Budget, Pages};
 use self::gateway::MainGroup;
 pub use self::group::Group;
 pub use self::host_client::{HostClient, connect_host};
@@ -82,6 +82,7 @@ pub(crate) struct Routing {
     /// Set once the main group has a change feed.
     main_feed: Mutex<Option<Selection>>,
     pages: Arc<Pages>,
+    feed_budget: Budget,
     codec: Codec,
     serve_options: ServeOptions,
     /// Takes the links of remote clients, once they are served.
@@ -106,6 +107,7 @@ impl Routing {
             main: OnceLock::new(),
             main_feed: Mutex::default(),
             pages: Pages::new(),
+            feed_budget: Budget::new(),
             codec: settings.codec,
             serve_options: settings.remote.clone(),
             clients: OnceLock::new(),

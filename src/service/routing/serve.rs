@@ -71,7 +71,7 @@ pub(super) async fn execute(
         Ok(Description::answer(&kind.name, kind.machine_name))
     } else {
         let executor = (kind.executor)(&groups.kinds, &*node);
-        let requester = Requester { bucket, removes_defaults: true };
+        let requester = Requester { bucket, link: 0, removes_defaults: true };
         let Request { timeout, patience, .. } = request;
         let attempt = if request.operation.is_versioned() {
             LogId::of(groups, group).answer(&shared, &*executor, request, requester).boxed()

@@ -1,15 +1,16 @@
 //! A remote client that follows a change feed, and compares it with the states that it reads.
 //!
 //! Unless the feed ends with an error, its events between two states must be exactly the commands
-//! that the later one has applied since the earlier.
+//! that the later one has applied since the earlier. A command that fails joins no history, so it
+//! must be no event. Each step of a migration changes the history's row, so the feed must end there.
 
 use core::time::Duration;
 
 use paxos_core::ids::Slot;
 use tokio::time::{sleep, timeout};
 
-use super::app::{Followed, MALFORMED, PANIC, triggers_bug};
-use super::checks::recorder::{FOUNDING, Head, STEP};
+use super::app::{Followed, MALFORMED, triggers_bug};
+use super::checks::recorder::{FOUNDING, Head};
 use super::clients::{connect, groups_of};
 use super::outcome::Check;
 use super::site::Site;
@@ -31,10 +32,10 @@ struct Cache {
     position: FeedPosition,
 }
 
-/// Returns whether every replica reports this entry of a history as a command that has succeeded.
+/// Returns false for an entry whose outcome depends on the replica's build, or that changes no app's rows.
 fn is_compared(site: &Site, id: &str) -> bool {
     let may_fail = site.program.has_tables() && (triggers_bug(id) || id.ends_with(MALFORMED));
-    !(may_fail || id == PANIC || id == FOUNDING || id.starts_with(STEP))
+    !(may_fail || id == FOUNDING)
 }
 
 impl Cache {

@@ -178,6 +178,14 @@ impl View {
         Ok(())
     }
 
+    /// Returns a digest of the rows that the app can read. A move changes it only when it switches tables.
+    pub(crate) fn visible_digest(&self) -> u128 {
+        let tables = self.schema.own_tables().iter();
+        let current = tables.filter(|table| self.check_is_current(table).is_ok());
+        let digests = current.map(|table| self.state.summary.totals_of(table.name).digest);
+        digests.fold(0, u128::wrapping_add)
+    }
+
     /// Returns the first migration that the level allows, and that has not ended.
     pub(crate) fn next_migration(&self) -> Option<(DeclaredMigration, Progress)> {
         let allowed = self.schema.migrations.iter().filter(|declared| declared.level <= self.level);

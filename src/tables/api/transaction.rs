@@ -24,6 +24,7 @@ use crate::tables::storage::rows::{
     Change, Head, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals,
 };
 use crate::tables::storage::state::State;
+use crate::types::machine::outcomes::Outcomes;
 
 /// The limits of a table's sample keys, which are written with every commit.
 const SAMPLE_KEYS_MAX: usize = 64;
@@ -277,6 +278,10 @@ impl Transaction {
             (None, Err(panic)) if is_panic.is_some() => Err(self.record_panic(panic.as_ref())),
             (None, Err(panic)) => resume_unwind(panic),
         }
+    }
+
+    pub(crate) fn outcomes_mut(&mut self) -> &mut Outcomes {
+        &mut Arc::make_mut(&mut self.view.state.summary).outcomes
     }
 
     /// Returns the new state, unless a read or a write has failed.

@@ -30,13 +30,14 @@ use super::page_cache::Replacing;
 use super::rows::{Change, Fingerprints, Head, Indexes, ROW, Row, SortedKeys, Summary, Totals};
 use crate::operations::backup::state_files::TABLES;
 use crate::types::error::panic_message;
+use crate::types::machine::outcomes::Outcomes;
 
 type Slice = &'static [u8];
 type Table<'a> = redb::Table<'a, Slice, Slice>;
 
 const ENTRIES: TableDefinition<Slice, Slice> = TableDefinition::new("entries");
 const UNFINISHED: &str = "tables.new";
-/// The key of the slot, the summary, the fingerprints, and the lists of indexes and sorted keys.
+/// The key of the slot, the summary, the fingerprints, the lists of indexes and sorted keys, and the outcomes.
 const PROGRESS: Slice = &[ROW - 1];
 /// The first byte of the keys of the parts of long values.
 const PART: u8 = ROW + 1;
@@ -309,13 +310,10 @@ impl Database {
     ) -> io::Result<()> {
         let progress = (slot.number(), summary, &self.fingerprints);
         let mut progress = postcard::to_vec(&progress).map_err(io::Error::other)?;
-        // A release that does not maintain a list leaves it out, and thereby marks it as stale.
-        if !summary.indexes.is_empty() || !summary.sorted.is_empty() {
-            postcard::to_extend(&summary.indexes, &mut progress).map_err(io::Error::other)?;
-        }
-        if !summary.sorted.is_empty() {
-            postcard::to_extend(&summary.sorted, &mut progress).map_err(io::Error::other)?;
-        }
+        // A release that does not maintain one of these leaves it out, and thereby marks it as stale.
+        let lists = (&summary.indexes, &summary.sorted);
+        postcard::to_extend(&lists, &mut progress).map_err(io::Error::other)?;
+        progress.extend(summary.outcomes.encode());
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
 
@@ -571,8 +569,9 @@ impl Reader {
 
         let ((_, indexes), rest): ((Fingerprints, Indexes), _) =
             postcard::take_from_bytes(rest).unwrap_or_default();
-        let sorted: SortedKeys = postcard::from_bytes(rest).unwrap_or_default();
-        Ok((Slot::new(slot), Summary { indexes, sorted, ..summary }))
+        let (sorted, rest): (SortedKeys, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let outcomes = Outcomes::decode(rest);
+        Ok((Slot::new(slot), Summary { indexes, sorted, outcomes, ..summary }))
     }
 
     fn fingerprints(&self) -> io::Result<Fingerprints> {

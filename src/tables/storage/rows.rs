@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::arena::SHARED_BYTES_MAX;
 use super::gaps::Gaps;
+use crate::types::machine::outcomes::Outcomes;
 
 /// The length of the prefix that names a key's table.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -190,11 +191,13 @@ pub(crate) struct Summary {
     pub(crate) clock: u64,
     /// The tables that have rows.
     pub(crate) tables: BTreeMap<String, TableSummary>,
-    /// Local to a replica, so an image leaves these two out.
+    /// Local to a replica, so an image leaves these three out.
     #[serde(skip)]
     pub(crate) indexes: Indexes,
     #[serde(skip)]
     pub(crate) sorted: SortedKeys,
+    #[serde(skip)]
+    pub(crate) outcomes: Outcomes,
 }
 
 impl Summary {

@@ -628,11 +628,12 @@ impl fmt::Display for Listed<'_> {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum StreamEnd {
-    /// The next slot was trimmed from the log or, for a [`crate::CommandStream`], is in a snapshot
-    /// that the node restored. Its effect remains in the state.
+    /// Only the state has the effect of the next slot. It was trimmed from the log or, for a
+    /// [`crate::CommandStream`], is in a snapshot that the node restored. A change feed also ends so
+    /// where a migration has changed rows, or where no node can tell what a slot did.
     #[error(
-        "the requested slot was trimmed or is in a restored snapshot, and streams begin with \
-         {first}; read the state again"
+        "the stream cannot show the slots before {first}: they were trimmed, are in a restored snapshot \
+         or state, or have a migration's step; read the state again"
     )]
     Trimmed {
         /// The first slot that can still be streamed.

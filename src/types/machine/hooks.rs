@@ -11,6 +11,7 @@ use paxos_core::ids::{LogClock, Slot};
 
 use super::founding::Founding;
 use super::migrations::Migrations;
+use super::outcomes::Outcomes;
 use super::{MigrationStatus, StateMachine};
 use crate::equal_states::audit::StateAccess;
 use crate::equal_states::migration_step::MigrationStep;
@@ -64,6 +65,9 @@ pub trait TableMachine {
         clock: LogClock,
         step: MigrationStep,
     ) -> BoxFuture<'_, ()>;
+
+    /// Returns which recent commands have failed, and the last step that has changed rows.
+    fn outcomes(&self) -> Outcomes;
 
     /// Returns why this machine must stop if its log shows that other replicas run an `App`.
     fn objection_to_apps(&self) -> &'static str;

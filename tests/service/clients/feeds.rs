@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::join;
+use futures::future::{join, join_all};
 use paxos::app::Query;
 use paxos::operations::backup::Backup;
 use paxos::sim::simulate;
-use paxos::tables::{AnyTable, Table, Tables, Transaction, View};
+use paxos::tables::{AnyTable, ForEachRow, Migration, MoveRows, Table, Tables, Transaction, View};
 use paxos::types::request::{RequestNumber, SessionRequest};
 use paxos::{
     AppNode, ClientError, CommandStream, Context, FeedPosition, GroupId, Kinds, Rejection,
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::{sleep, timeout};
 
-use crate::support::counters::{Counter, Total, patient_cluster, start_counters};
+use crate::support::counters::{Counter, Release, Total, patient_cluster, start_counters};
 
 /// Hides the commands that add nothing.
 fn nonzero(amount: u64) -> Option<u64> {
@@ -199,16 +199,131 @@ fn feed_needs_the_programs_consent_and_reports_an_event_that_cannot_be_made() {
     });
 }
 
-/// A set of numbers, which refuses one that it has.
-struct Numbers;
+#[test]
+fn stored_position_resumes_behind_the_snapshots_from_which_all_nodes_have_restarted() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = start(&cluster).await;
+        let (_, position) = nodes[0].query_with_position(Total).await.unwrap();
+        nodes[0].execute(1).await.unwrap();
+        for node in &nodes {
+            node.read(|_| ()).await.unwrap();
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+
+        let nodes = start(&cluster).await;
+        assert_eq!(next(&mut nodes[0].feed_from(position)).await, Ok(1));
+    });
+}
+
+#[test]
+fn query_that_waits_for_a_restored_node_gets_a_position_above_the_floor() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let scratch = Scratch::new();
+        let file = scratch.path().join("backup");
+        let node = start(&cluster).await.remove(0);
+        node.execute(1).await.unwrap();
+        node.node().unwrap().export(&file).await.unwrap();
+        cluster.stop(0).await;
+        fs::remove_dir_all(cluster.dir(0)).unwrap();
+        let address = &cluster.settings(0).peers[0];
+        paxos::service::restore(&Backup::open(&file).unwrap(), &cluster.dir(0), address).unwrap();
+
+        let node = cluster.open(0, Counter::default()).await.unwrap();
+        node.serve_queries::<Total>();
+        node.serve_feed(Some);
+        let (_, position) = node.query_with_position(Total).await.unwrap();
+        node.execute(2).await.unwrap();
+        assert_eq!(next(&mut node.feed_from(position)).await, Ok(2));
+    });
+}
+
+#[test]
+fn function_gets_the_level_of_each_command_also_later_and_after_a_restart() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let first = start(&cluster).await.remove(0);
+        let (_, before) = first.query_with_position(Total).await.unwrap();
+        first.execute(1).await.unwrap();
+        let upgrade = async || {
+            let nodes = cluster.start(|| Release::<1>(0)).await.unwrap();
+            for node in &nodes {
+                node.serve_feed_with_level(|amount, level| Some(amount + 10 * u64::from(level)));
+            }
+            nodes
+        };
+
+        let nodes = upgrade().await;
+        nodes[0].execute(2).await.unwrap();
+        let raise = async || nodes[0].node()?.raise_level(1).await.ok();
+        eventually("the raise", raise).await;
+        let after = nodes[0].feed::<u64>().await.unwrap().position();
+        nodes[0].execute(3).await.unwrap();
+        let mut feed = nodes[1].feed_from(before);
+        for event in [1, 2, 13] {
+            assert_eq!(next(&mut feed).await, Ok(event));
+        }
+
+        for node in &nodes {
+            node.read(|_| ()).await.unwrap();
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+        let node = upgrade().await.remove(0);
+        assert_eq!(next(&mut node.feed_from(after)).await, Ok(13));
+        let unknown = next(&mut node.feed_from(before)).await;
+        assert!(matches!(unknown, Err(StreamEnd::Trimmed { .. })), "{unknown:?}");
+    });
+}
+
+#[test]
+fn consumers_whose_pages_exceed_the_room_of_their_link_get_every_event() {
+    const EVENT_BYTES: usize = 900_000;
+
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        node.serve_feed(|amount| Some((amount, "x".repeat(EVENT_BYTES))));
+        let mut positions = Vec::new();
+        for amount in 0..5 {
+            positions.push((amount, node.query_with_position(Total).await.unwrap().1));
+            node.execute(amount).await.unwrap();
+        }
+
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        let resume = async |(amount, position)| {
+            let event = client.feed_from::<(u64, String)>(position).next().await.unwrap().command;
+            assert_eq!((event.0, event.1.len()), (amount, EVENT_BYTES));
+        };
+        timeout(PATIENCE, join_all(positions.into_iter().map(resume))).await.unwrap();
+    });
+}
+
+/// A set of numbers, which refuses one that it has. Each level has a migration.
+struct Numbers<const LEVEL: u32 = 0>;
 
 const NUMBERS: Table<u64, ()> = Table::new("numbers");
 
-impl TableApp for Numbers {
+const MOVED: Table<u64, ()> = Table::new("moved");
+const KEEP: &dyn Migration = &ForEachRow::new("keep", 1, NUMBERS, |tx, number, ()| {
+    tx.insert(NUMBERS, &number, &());
+});
+const DROP_ONE: &dyn Migration = &ForEachRow::new("drop_one", 2, NUMBERS, |tx, number, ()| {
+    if number == 1 {
+        tx.remove(NUMBERS, &number);
+    }
+});
+const MOVE: &dyn Migration =
+    &MoveRows::new("move", 3, NUMBERS, MOVED, |number, ()| (number + 100, ()));
+const MIGRATIONS: &[&dyn Migration] = &[KEEP, DROP_ONE, MOVE];
+
+impl<const LEVEL: u32> TableApp for Numbers<LEVEL> {
     type Command = u64;
     type Reply = ();
     type Error = ();
-    const TABLES: &[&dyn AnyTable] = &[&NUMBERS];
+    const TABLES: &[&dyn AnyTable] = &[&NUMBERS, &MOVED];
+    const LEVEL: u32 = LEVEL;
+    const MIGRATIONS: &[&dyn Migration] = MIGRATIONS.split_at(LEVEL as usize).0;
 
     fn apply(tx: &mut Transaction, _: &Context, number: u64) -> Result<(), ()> {
         if tx.contains(NUMBERS, &number) {
@@ -228,6 +343,82 @@ impl Query<View> for All {
     fn answer(self, view: &View) -> Vec<u64> {
         view.range(NUMBERS, ..).map(|(number, ())| number).collect()
     }
+}
+
+/// Restarts the nodes one at a time.
+async fn roll_out<const LEVEL: u32>(cluster: &TestCluster) -> Vec<AppNode<Tables<Numbers<LEVEL>>>> {
+    let mut nodes = Vec::new();
+    for index in 0..3 {
+        let node = cluster.restart_tables::<Numbers<LEVEL>>(index).await.unwrap();
+        node.serve_feed(Some);
+        nodes.push(node);
+    }
+    nodes
+}
+
+#[test]
+fn failed_command_is_no_event_also_after_snapshots_and_restarts() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        cluster.start_tables::<Numbers>().await.unwrap();
+        let nodes = roll_out::<0>(&cluster).await;
+        let position = nodes[0].feed::<u64>().await.unwrap().position();
+        nodes[0].execute_all(vec![1, 1, 2]).await.unwrap();
+        for node in &nodes {
+            assert_eq!(node.execute(2).await, Ok(Err(())));
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+        nodes[0].execute_all(vec![1, 3]).await.unwrap();
+
+        let check = async |nodes: Vec<AppNode<Tables<Numbers>>>| {
+            let mut feed = nodes[0].feed_from(position);
+            for number in [1, 2, 3] {
+                assert_eq!(next(&mut feed).await, Ok(number));
+            }
+        };
+        check(nodes).await;
+        check(roll_out::<0>(&cluster).await).await;
+    });
+}
+
+/// Rolls out a release, and runs its migration.
+async fn migrate<const LEVEL: u32>(cluster: &TestCluster) -> AppNode<Tables<Numbers<LEVEL>>> {
+    let node = roll_out::<LEVEL>(cluster).await.remove(0);
+    eventually("the raise", async || node.node()?.raise_level(LEVEL).await.ok()).await;
+    let has_ended = |view: &View| view.has_migrated(MIGRATIONS[LEVEL as usize - 1]);
+    eventually("the migration", async || node.read(has_ended).await.ok()?.then_some(())).await;
+    node
+}
+
+#[test]
+fn feed_ends_only_where_a_migration_has_changed_rows() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let first = cluster.start_tables::<Numbers>().await.unwrap().remove(0);
+        first.serve_feed(Some);
+        let position = first.feed::<u64>().await.unwrap().position();
+        first.execute(1).await.unwrap().unwrap();
+        let client = paxos::connect::<Tables<Numbers>>(cluster.settings(0)).await.unwrap();
+        let assert_ends = async |feed: &mut CommandStream<u64>| {
+            let ended = next(feed).await;
+            assert!(matches!(ended, Err(StreamEnd::Trimmed { .. })), "{ended:?}");
+        };
+
+        let mut feed = client.feed_from(position);
+        migrate::<1>(&cluster).await.execute(2).await.unwrap().unwrap();
+        assert_eq!([next(&mut feed).await, next(&mut feed).await], [Ok(1), Ok(2)]);
+
+        let node = migrate::<2>(&cluster).await;
+        let mut later = client.feed().await.unwrap();
+        node.execute(3).await.unwrap().unwrap();
+        assert_ends(&mut feed).await;
+        let node = roll_out::<2>(&cluster).await.remove(0);
+        assert_ends(&mut node.feed_from(feed.position())).await;
+
+        migrate::<3>(&cluster).await;
+        assert_eq!(next(&mut later).await, Ok(3));
+        assert_ends(&mut later).await;
+    });
 }
 
 #[test]
@@ -259,10 +450,8 @@ fn created_group_on_tables_is_followed_from_anywhere_and_only_by_its_own_positio
             group.execute_all(vec![number, number]).await.unwrap();
 
             let mut feed = group.feed_from::<u64>(position);
-            for is_error in [false, true] {
-                let event = feed.next().await.unwrap();
-                assert_eq!((event.command, event.is_error), (number, Some(is_error)));
-            }
+            assert_eq!(next(&mut feed).await, Ok(number));
+            assert!(timeout(Duration::from_secs(1), feed.next()).await.is_err(), "it has failed");
         }
 
         let closed = nodes[0].host().group::<Tables<Numbers>>(other).await.unwrap();

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BytesMut};
 
+use crate::low_level::remote::server::output::Output;
 use crate::low_level::remote::wire::{
     self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
     PATIENCE_BYTES, ProtocolError, Request, WAITS_MAX, Welcome,
@@ -24,6 +25,9 @@ use crate::types::error::{ClientError, Rejection};
 const SIGNS_PER_PATIENCE: u32 = 10;
 const SIGN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const SIGN_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// A feed's page is copied while the output stays below this size, so that small ones share a write.
+const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// Returns how often a node tells a caller with this patience that it is still working.
 pub(crate) fn sign_interval(patience: Duration) -> Duration {
@@ -70,7 +74,7 @@ pub(crate) struct ServerConn {
     patience_min: Duration,
     /// Whether no request was answered since the last [`ServerConn::tick`].
     is_quiet: bool,
-    out: BytesMut,
+    out: Output,
     /// Whether `Goodbye` has been queued.
     goodbye_queued: bool,
 }
@@ -90,7 +94,7 @@ impl ServerConn {
             open_patient: 0,
             patience_min: Duration::MAX,
             is_quiet: false,
-            out: BytesMut::new(),
+            out: Output::default(),
             goodbye_queued: false,
         }
     }
@@ -104,7 +108,7 @@ impl ServerConn {
         !self.goodbye_queued
             && self.open.len() - self.open_waits.min(WAITS_MAX) < self.limits.requests
             && self.open_bytes < self.limits.request_bytes
-            && self.out.len() < self.limits.answer_bytes
+            && self.out.remaining() < self.limits.answer_bytes
     }
 
     /// Returns whether the caller should read from the link.
@@ -159,7 +163,7 @@ impl ServerConn {
         self.removes_defaults = hello.removes_defaults;
         self.assembler
             .set_frame_max((self.welcome.frame_max as usize).saturating_add(PATIENCE_BYTES));
-        wire::encode(&mut self.out, &Frame::Welcome(self.welcome));
+        wire::encode(self.out.tail(), &Frame::Welcome(self.welcome));
         Ok(())
     }
 
@@ -201,8 +205,8 @@ impl ServerConn {
     /// Queues `Working` if the node `is_alive` and has said nothing since the last call. Returns the
     /// time until the next call.
     pub(crate) fn tick(&mut self, is_alive: bool) -> Duration {
-        if core::mem::replace(&mut self.is_quiet, true) && is_alive && self.out.is_empty() {
-            wire::encode(&mut self.out, &Frame::Working);
+        if core::mem::replace(&mut self.is_quiet, true) && is_alive && !self.out.has_remaining() {
+            wire::encode(self.out.tail(), &Frame::Working);
         }
         sign_interval(self.patience_min)
     }
@@ -228,11 +232,20 @@ impl ServerConn {
                 ClientError::ReplyNotKept { slot: done.slot }
             })
         });
-        wire::encode(&mut self.out, &Frame::Answer(Answer { number, outcome }));
+        match outcome {
+            // The page holds room in the feeds' budget, until the link has taken it.
+            Ok(done)
+                if open.is_wait && self.out.remaining() + done.payload.len() > COPIED_BYTES_MAX =>
+            {
+                wire::encode_without_payload(self.out.tail(), number, &done);
+                self.out.share(done.payload);
+            }
+            outcome => wire::encode(self.out.tail(), &Frame::Answer(Answer { number, outcome })),
+        }
     }
 
     /// Returns the output buffer. The caller removes the bytes that it sends.
-    pub(crate) fn out(&mut self) -> &mut BytesMut {
+    pub(crate) fn out(&mut self) -> &mut Output {
         &mut self.out
     }
 
@@ -245,8 +258,8 @@ impl ServerConn {
 
         if !self.goodbye_queued {
             self.goodbye_queued = true;
-            wire::encode(&mut self.out, &Frame::Goodbye);
+            wire::encode(self.out.tail(), &Frame::Goodbye);
         }
-        self.out.is_empty()
+        !self.out.has_remaining()
     }
 }

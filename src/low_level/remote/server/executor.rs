@@ -39,6 +39,9 @@ pub(crate) const NO_QUERIES: &str = "the group's kind serves no queries; call \
 pub(crate) struct Requester {
     /// Its fair share of the replica's queue.
     pub(crate) bucket: ClientBucket,
+    /// Tells a remote client's link from the others. Several may have the same bucket.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only hosts serve feeds"))]
+    pub(crate) link: u64,
     /// See [`crate::low_level::remote::wire::Hello::removes_defaults`].
     pub(crate) removes_defaults: bool,
 }
@@ -146,7 +149,7 @@ impl<M: StateMachine> NodeExecutor<M> {
         request: Request,
         requester: Requester,
     ) -> impl Future<Output = (Client<M>, u64, Outcome)> + Send {
-        let Requester { bucket, removes_defaults } = requester;
+        let Requester { bucket, removes_defaults, .. } = requester;
         let Request { number, timeout, patience, mut operation, .. } = request;
         let mut client = spare.unwrap_or_else(|| self.client.clone());
         client.set_request(bucket, timeout, patience);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use bytes::Buf as _;
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -101,6 +102,7 @@ enum Event {
 async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     // Each link gets its own fair share of the node's queue, so it cannot starve the others.
     let bucket = server.shared.next_bucket();
+    let link_number = server.counts.accepted.fetch_add(1, Ordering::Relaxed);
     let mut conn = ServerConn::new(server.welcome(), server.limits());
     let mut running = Running { runner: None, others: FutureSet::new() };
     let mut buffer = vec![0; READ_BYTES];
@@ -122,7 +124,8 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             };
             server.counts.requests.fetch_add(1, Ordering::Relaxed);
             request.timeout = request.timeout.min(server.options.timeout_max);
-            let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
+            let requester =
+                Requester { bucket, link: link_number, removes_defaults: conn.removes_defaults };
             match running.runner_for(&request, server) {
                 Some(runner) => runner.push(request, requester),
                 None => running.others.push(server.answer(request, requester, key)),
@@ -133,7 +136,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             return End::Stopped;
         }
 
-        let has_output = !conn.out().is_empty();
+        let has_output = conn.out().has_remaining();
         let stall = after(time::now(), server.options.stall_timeout);
         stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
 

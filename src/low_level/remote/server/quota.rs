@@ -30,6 +30,7 @@ struct KeyUsage {
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     by_key: Mutex<BTreeMap<Option<KeyPin>, KeyUsage>>,
+    pub(crate) accepted: AtomicU64,
     pub(crate) refused: AtomicU64,
     pub(crate) cut: AtomicU64,
     pub(crate) requests: AtomicU64,

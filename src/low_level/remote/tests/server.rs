@@ -50,7 +50,7 @@ fn oversized_reply_is_reported_as_not_kept() {
     let mut conn = ServerConn::new(WELCOME, AMPLE);
     conn.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
     assert_eq!(conn.next(), Ok(None));
-    conn.out().clear();
+    drop(conn.out().split());
 
     let stream = [request(1, b"a"), read(2, Consistency::Linearizable)];
     for request in stream {

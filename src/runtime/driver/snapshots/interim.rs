@@ -69,8 +69,9 @@ impl Snapshots {
     pub(super) fn on_snapshot_captured(&mut self, deps: &mut Deps<'_>, slot: Slot, now: Time) {
         let work = Self::work(deps.env, now);
         let previous = self.last().map_or(Slot::ZERO, |last| last.slot);
-        let streams_after = deps.env.shared.unapplied.none_after(slot);
-        self.interim.on_captured(slot, previous, streams_after, work, now);
+        let past = deps.env.shared.unapplied.past(slot);
+        self.interim.on_captured(slot, previous, past.streams_after, work, now);
+        deps.history.set_past(past);
         deps.history.set_interim(self.interim.slots);
     }
 

@@ -595,6 +595,7 @@ pub(crate) struct SnapshotInit {
     /// The interval at which a replica repeats its request for a snapshot.
     pub(crate) fetch_timeout: Duration,
     pub(crate) checkpoints: crate::runtime::history::Checkpoints,
+    pub(crate) past: Option<crate::runtime::history::PastSlots>,
     /// The rate limits that all groups of a host share.
     pub(crate) send_rate: Option<SharedRate>,
     pub(crate) receive_rate: Option<SharedRate>,
@@ -610,11 +611,19 @@ impl SnapshotInit {
         self.mark.as_ref().is_some_and(|mark| mark.found.is_some())
     }
 
-    /// Lets command streams begin before the interim snapshot of `restored`.
-    pub(crate) fn extend_streams(&self, restored: Slot, shared: &Shared) {
+    /// Lets command streams begin before the snapshot of `restored`, whose state has this level.
+    pub(crate) fn extend_streams(&self, restored: Slot, level: u32, shared: &Shared) {
+        // A note of release 0.1.9 has only this.
         if let Some(slots) = self.interim.slots.filter(|slots| slots.contains(restored)) {
             shared.unapplied.recall(slots.streams_after);
         }
+
+        let mut level_since = restored;
+        if let Some(past) = self.past.filter(|past| restored <= past.through) {
+            shared.unapplied.recall(past.streams_after);
+            level_since = level_since.min(past.level_since);
+        }
+        shared.unapplied.record_level(level_since, level);
     }
 
     /// Call it before the apply task is built, which would trust the machine's own applied slot.

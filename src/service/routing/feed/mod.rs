@@ -2,8 +2,9 @@
 //!
 //! A consumer asks for the page that begins at its position, and a replica answers once it has applied
 //! that slot. No node remembers a consumer, so any can answer the next request. `serve` finds a
-//! replica, and `pages` lets consumers share the requests and their answers.
+//! replica, `pages` lets consumers share the requests and their answers, and `budget` limits their memory.
 
+mod budget;
 mod pages;
 mod serve;
 mod wire;
@@ -18,13 +19,14 @@ use paxos_env::time;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+pub(super) use self::budget::Budget;
 pub(super) use self::pages::Pages;
 use self::pages::{Asker, Fetched, Pending};
 use super::frame::Origin;
 use super::target::{Hosted, Pinned, Target};
 use super::versions::LogId;
 use super::{AppType, Group, GroupType, Routing};
-use crate::app::feed::Page;
+use crate::app::feed::{Page, has_succeeded};
 use crate::app::{Answer, Query, Read};
 use crate::base::home::HomeRuntime;
 use crate::low_level::node::command_stream::Feed;
@@ -33,12 +35,14 @@ use crate::low_level::remote::client::routed::{RoutedChannel, Versioned};
 use crate::low_level::remote::wire::Operation;
 use crate::runtime::pipeline::timeline::{Kind, Timeline};
 use crate::types::error::{ClientError, Rejection, StreamEnd};
+use crate::types::machine::StateMachine as _;
 use crate::types::request::Consistency;
 
 const READ: Kind = Kind::Read(Consistency::Linearizable);
 
-/// How long a remote client gives its node for a page. It leaves a silent node much sooner.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a page may take while bytes arrive. A link of 5 kbit/s carries the largest in that time,
+/// and a shorter limit would ask for it again for ever. A silent node is left within seconds.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause after a request that failed.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A stream ends after so many refusals in a row. A node that has just started refuses briefly too.
@@ -106,6 +110,8 @@ struct Consumer {
     /// Outlives a cancelled call, whose error would otherwise never be seen.
     pending: Option<Pending>,
     refusals: u32,
+    /// Whether the group is on tables, whose commands can fail.
+    has_tables: bool,
 }
 
 impl Consumer {
@@ -140,7 +146,13 @@ impl<E: DeserializeOwned> Feed<E> for Consumer {
     }
 
     fn pop(&mut self, position: &mut FeedPosition) -> Result<Option<AppliedCommand<E>>, StreamEnd> {
-        let event = self.page.pop()?;
+        // A node of release 0.1.9 also sends the commands that have failed, or may have.
+        let event = loop {
+            match self.page.pop()? {
+                Some(event) if self.has_tables && !has_succeeded(&event)? => {}
+                event => break event.map(|it| AppliedCommand { is_error: Some(false), ..it }),
+            }
+        };
         *position = match &event {
             Some(event) if !self.page.records.is_empty() => event.position,
             // The commands after the last event are hidden.
@@ -153,7 +165,7 @@ impl<E: DeserializeOwned> Feed<E> for Consumer {
 impl<T: GroupType> Group<T> {
     /// Follows the group's change feed from now on: the events that the nodes select with
     /// [`crate::Service::serve_feed`] or [`crate::Kinds::feed`], in the order of their commands and
-    /// each exactly once. It works on any host and remote client.
+    /// each exactly once. A command that failed has none. It works on any host and remote client.
     ///
     /// # Errors
     ///
@@ -197,6 +209,7 @@ impl<T: GroupType> Group<T> {
             page: Page::empty(position),
             pending: None,
             refusals: 0,
+            has_tables: T::Machine::hooks().tables.is_some(),
         };
         CommandStream::of_feed(Box::new(consumer), position)
     }

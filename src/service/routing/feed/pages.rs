@@ -5,13 +5,15 @@
 //! - Only spawned tasks fetch, so a consumer that is not polled delays no other.
 //! - The pages that are kept are limited in number and in bytes, whatever the consumers do.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use paxos_core::ids::GroupId;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::sleep;
 
 use crate::app::feed::{PAGE_BYTES, Page};
 use crate::base::home::HomeRuntime;
@@ -24,6 +26,8 @@ const KEPT_PAGES_MAX: usize = 1024;
 const KEPT_BYTES_MAX: usize = 8 << 20;
 /// The most fetches at a time for consumers that lag. The others never wait for those.
 const LAGGING_FETCHES_MAX: usize = 4;
+/// How long a fetch goes on without a consumer. A remote one whose request has timed out is back sooner.
+const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) type Fetched = Result<Page, StreamEnd>;
 
@@ -40,9 +44,14 @@ pub(super) struct Pending(watch::Receiver<Option<Fetched>>);
 impl Pending {
     /// Cancel safe.
     pub(super) async fn wait(&mut self) -> Fetched {
-        // The task is dropped only with its runtime.
+        // While somebody waits, the task is dropped only with its runtime.
         let fetched = self.0.wait_for(Option::is_some).await.ok();
         fetched.and_then(|fetched| fetched.clone()).unwrap_or(Err(StreamEnd::Stopped))
+    }
+
+    /// Like [`Pending::wait`], and then holds the page no longer.
+    pub(super) async fn into_page(mut self) -> Fetched {
+        self.wait().await
     }
 }
 
@@ -58,7 +67,8 @@ struct State {
     /// Each page with its first position, in the order of their arrival.
     kept: VecDeque<(Asker, FeedPosition, Page)>,
     kept_bytes: usize,
-    fetching: BTreeMap<(Asker, FeedPosition), watch::Receiver<Option<Fetched>>>,
+    /// Only a task owns its sender, so its consumers notice if the runtime drops it.
+    fetching: BTreeMap<(Asker, FeedPosition), Weak<watch::Sender<Option<Fetched>>>>,
 }
 
 impl State {
@@ -128,21 +138,48 @@ impl Pages {
         fetch: impl FnOnce() -> BoxFuture<'static, Fetched>,
     ) -> Pending {
         let mut state = self.state.lock();
-        if let Some(fetched_rx) = state.fetching.get(&(asker, from)) {
-            return Pending(fetched_rx.clone());
+        if let Some(fetched_tx) = state.fetching.get(&(asker, from)).and_then(Weak::upgrade) {
+            return Pending(fetched_tx.subscribe());
         }
 
         let (fetched_tx, fetched_rx) = watch::channel(state.find(asker, from).map(Ok));
         if fetched_rx.borrow().is_none() {
             let is_lagging = state.is_lagging(asker, from);
-            state.fetching.insert((asker, from), fetched_rx.clone());
+            let fetched_tx = Arc::new(fetched_tx);
+            state.fetching.insert((asker, from), Arc::downgrade(&fetched_tx));
             drop(state);
 
             let fetching = Arc::clone(self).fetch(asker, from, is_lagging, fetch());
+            let pages = Arc::clone(self);
             let _entered = self.home.enter();
-            spawn_boxed(async move { drop(fetched_tx.send(Some(fetching.await))) });
+            spawn_boxed(async move {
+                tokio::select! {
+                    biased;
+                    fetched = fetching => drop(fetched_tx.send(Some(fetched))),
+                    () = pages.forget_when_abandoned(asker, from, &fetched_tx) => {}
+                }
+            });
         }
         Pending(fetched_rx)
+    }
+
+    /// Ends when nobody waits for the page. Its fetch would keep a dropped client connected.
+    async fn forget_when_abandoned(
+        &self,
+        asker: Asker,
+        from: FeedPosition,
+        fetched_tx: &watch::Sender<Option<Fetched>>,
+    ) {
+        loop {
+            fetched_tx.closed().await;
+            sleep(ABANDONED_AFTER).await;
+
+            let mut state = self.state.lock();
+            if fetched_tx.is_closed() {
+                state.fetching.remove(&(asker, from));
+                return;
+            }
+        }
     }
 
     async fn fetch(
@@ -207,7 +244,7 @@ mod tests {
         assert_eq!(pages.state.lock().kept.len(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn consumers_that_lag_take_turns_and_delay_no_other() {
         let pages = Pages::new();
         assert!(pages.ask(ASKER, at(100), || fetch_of(101, 1)).wait().await.is_ok());
@@ -217,5 +254,8 @@ mod tests {
 
         assert!(pages.ask(ASKER, at(101), || fetch_of(102, 1)).wait().await.is_ok());
         assert_eq!(pages.lagging_fetches.available_permits(), 0);
+
+        sleep(2 * ABANDONED_AFTER).await;
+        assert!(pages.state.lock().fetching.is_empty(), "nobody waits for their pages");
     }
 }

@@ -14,15 +14,17 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_env::time;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::budget::{Recipient, Room};
 use super::pages::{Asker, Fetched};
-use super::wire;
+use super::{PAGE_TIMEOUT, wire};
 use crate::app::feed::{Page, Selection};
 use crate::low_level::node::FeedPosition;
-use crate::low_level::remote::wire::Outcome;
+use crate::low_level::node::command_stream::until_confirmed;
+use crate::low_level::remote::wire::{Done, Outcome};
 use crate::runtime::shared::{Closing, Shared, Transition};
-use crate::runtime::switch::{CallError, Incoming};
+use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls;
 use crate::service::groups::Groups;
@@ -81,6 +83,7 @@ impl Routing {
     /// Answers a remote client, whose request is a position or empty.
     pub(in crate::service::routing) async fn answer_feed(
         self: Arc<Self>,
+        link: u64,
         group: GroupId,
         request: Bytes,
         limit: Duration,
@@ -89,12 +92,15 @@ impl Routing {
         let from = wire::decode_position(&request).map_err(ClientError::Rejected)?;
         let fetch = || Arc::clone(&self).fetch_page(asker, from).boxed();
         let fetching = async {
-            match from {
-                Some(from) => self.pages.ask(asker, from, fetch).wait().await,
-                None => fetch().await,
-            }
+            let Some(from) = from else { return (fetch().await, Room::default()) };
+            let ask = || self.pages.ask(asker, from, fetch).into_page();
+            self.feed_budget.fetch(Recipient::Client(link), limit / 2, Page::empty(from), ask).await
         };
-        wire::encode(timeout(limit, fetching).await.unwrap_or(Err(rejected(Rejection::TimedOut))))
+
+        let timed_out = |_| ClientError::Rejected(Rejection::TimedOut);
+        let (fetched, room) = timeout(limit, fetching).await.map_err(timed_out)?;
+        let done = wire::encode(fetched)?;
+        Ok(Done { payload: room.hold(done.payload), ..done })
     }
 
     /// Returns the page that begins at `from`. Without a position, it is an empty one at the log's end.
@@ -162,9 +168,8 @@ impl Routing {
         from: Option<FeedPosition>,
     ) -> Fetched {
         let switch = &groups.host.resources().switch;
-        let limit = self.state.request_timeout() + WAIT_LIMIT;
-        let reply = calls::call(switch, host, calls::FEED, wire::encode_call(group, from), limit);
-        let reply = match reply.await {
+        let due = self.state.request_timeout() + WAIT_LIMIT;
+        let reply = match call_for_page(switch, host, wire::encode_call(group, from), due).await {
             Ok(body) => Reply::decode(&body),
             Err(CallError::NotServed(_)) => return Err(rejected(Rejection::NotRouted)),
             Err(_) => None,
@@ -184,9 +189,18 @@ impl Routing {
             return switch.answer(&call, Err(CallKind::NotServed));
         };
 
-        let outcome = wire::encode(self.read_replica(&groups, group, from).await);
+        let read = || self.read_replica(&groups, group, from);
+        let (fetched, room) = match from {
+            Some(from) => {
+                let recipient = Recipient::Host(call.from);
+                self.feed_budget.fetch(recipient, WAIT_LIMIT, Page::empty(from), read).await
+            }
+            None => (read().await, Room::default()),
+        };
+
+        let outcome = wire::encode(fetched);
         let leader = groups.running(group).and_then(|node| node.shared().leader_host());
-        switch.answer(&call, Ok(Reply { leader, outcome }.encode()));
+        switch.answer(&call, Ok(room.hold(Reply { leader, outcome }.encode())));
     }
 
     async fn read_replica(
@@ -222,7 +236,13 @@ impl Routing {
             return Ok(Page::empty(from));
         }
 
-        let reading = selection.read(&*node as &dyn Any, from);
+        let page = selection.read(&*node as &dyn Any, from);
+        let reading = async {
+            // A group that waits for its peers must not take the turns of the others.
+            until_confirmed(&shared, from.slot).await?;
+            let _turn = self.feed_budget.turn_to_read().await;
+            page.await
+        };
         match timeout(shared.request_timeout(), reading).await {
             Err(_) => Err(rejected(Rejection::TimedOut)),
             // A replica that has just started cannot reach the peers that may have the slot yet.
@@ -230,6 +250,26 @@ impl Routing {
             Ok(Err(StreamEnd::Stopped)) => Err(rejected(Rejection::Unreachable)),
             Ok(fetched) => fetched,
         }
+    }
+}
+
+/// Calls a host whose answer leaves within `due`, and waits for as long as that may be under way.
+async fn call_for_page(
+    switch: &Switch,
+    host: ReplicaId,
+    request: Bytes,
+    due: Duration,
+) -> Result<Bytes, CallError> {
+    // Answers arrive in order. So once the host's refusal of an empty request is here, no page is on
+    // its way. A fixed limit would ask for ever for a page that a thin link cannot carry in that time.
+    let overtaken = async {
+        sleep(due).await;
+        drop(calls::call(switch, host, calls::FEED, Bytes::new(), PAGE_TIMEOUT).await);
+    };
+    tokio::select! {
+        biased;
+        reply = switch.call(host, calls::FEED, request) => reply,
+        () = overtaken => Err(CallError::TimedOut(host, due)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The floor from which a cluster's numbers continue after a restore or a recovery. Rules B12 to B14.
+//! The floor from which a cluster's numbers continue after a restore or a recovery. Rules B12, B13 and B15.
 //!
 //! It comes from the wall clock, because two restores of one backup have no other input that differs.
 

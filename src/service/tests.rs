@@ -14,6 +14,7 @@ mod clients;
 mod copies;
 mod crashes;
 mod credentials;
+mod cuts;
 mod disputes;
 mod evidence;
 mod exports;

@@ -141,6 +141,7 @@ impl HostBuilder {
             store,
             switch,
             scheduler,
+            has_floor: false.into(),
             clock,
             home: HomeRuntime::current(),
             precise_clock: Arc::new(coarse_clock.precise()),

@@ -34,6 +34,8 @@ pub(super) struct Env {
     /// The leader's ballot and this node's role, as of the last outputs that were carried out.
     pub(super) leader: Option<Ballot>,
     pub(super) leads: bool,
+    /// The backups' cuts for which this leader proposes nothing, each with the end of its hold.
+    pub(super) holds: Vec<(u64, Time)>,
     /// Whether this is a group on a host, other than its main group.
     pub(super) is_hosted: bool,
     pub(super) clock: Arc<dyn Clock>,
@@ -62,6 +64,7 @@ impl Env {
             options,
             leader: None,
             leads: false,
+            holds: Vec::new(),
             is_hosted: false,
             clock: Arc::clone(&shared.clock),
             shared,

@@ -517,6 +517,7 @@ impl Driver {
                     self.snapshots.on_snapshot_request(deps!(self, snapshots), request, now);
                 }
                 Control::Lend(request) => self.snapshots.open_newest_snapshot(&self.env, request),
+                Control::Cut(cut, request) => self.on_cut_request(cut, request, now),
                 Control::LendAgreed(request) => {
                     self.snapshots.open_agreed_snapshot(self.comparisons.confirmed(), request);
                 }

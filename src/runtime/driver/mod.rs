@@ -100,6 +100,7 @@ macro_rules! deps {
 mod approvals;
 mod clocks;
 mod comparisons;
+mod cuts;
 mod env;
 mod floor;
 mod history;
@@ -276,6 +277,7 @@ impl Driver {
         if self.env.shares_transport() {
             self.sync_with_host(now);
         }
+        self.env.holds.retain(|(_, until)| now < *until);
         self.on_events(now);
         if !self.intake.worker_events.is_empty() {
             self.on_worker_events(now);
@@ -292,7 +294,7 @@ impl Driver {
         self.snapshots.release_snapshot_requests(&self.env, &self.replica, now);
         self.on_controls(now);
         self.start_transfers(now);
-        if self.membership.has_queued_changes() {
+        if self.membership.has_queued_changes() && self.env.holds.is_empty() {
             self.membership.begin_changes(deps!(self, membership, now), now);
         }
         if self.env.audit_subject().is_some() {

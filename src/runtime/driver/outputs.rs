@@ -155,6 +155,7 @@ impl Driver {
         }
 
         let mut may_propose = self.env.leads
+            && self.env.holds.is_empty()
             && !self.requests.awaits_quorum_backlog(deps!(self, requests), now)
             && !self.log.holds_commands(&self.replica)
             && !self.scheduler.holds_commands();

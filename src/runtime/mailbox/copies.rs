@@ -18,6 +18,19 @@ pub(crate) enum CopyJob {
         count: usize,
         holdings: Bytes,
     },
+    /// Opens `count` views of `slot` for a backup's cut, just before a later slot is applied.
+    Keep {
+        cut: u64,
+        slot: Slot,
+        count: usize,
+    },
+    /// Opens those views now, unless that has been done.
+    OpenKept {
+        cut: u64,
+    },
+    DropKept {
+        cut: u64,
+    },
     ListHoldings,
     /// Replaces the state that had the holdings of `discards`. A channel that closes without
     /// [`Piece::End`] interrupts the copy.
@@ -54,6 +67,8 @@ pub(crate) struct OpenedViews {
 #[derive(Debug)]
 pub(crate) enum CopyEvent {
     Opened(u64, Result<OpenedViews, String>),
+    /// The views of the cut with this number.
+    Kept(u64, Result<OpenedViews, String>),
     Holdings(Holdings),
     /// The state machine has taken this many bytes of the copy.
     Consumed(u64),

@@ -2,6 +2,7 @@
 
 mod apply_queue;
 pub(crate) mod copies;
+pub(crate) mod cuts;
 pub(crate) mod permits;
 mod request_queue;
 mod source;
@@ -31,6 +32,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use self::copies::{CopyEvent, CopyJob};
+use self::cuts::CutRequest;
 use crate::equal_states::audit::Inspected;
 use crate::equal_states::migration_step::ScheduledStep;
 use crate::equal_states::skips::Next;
@@ -190,6 +192,9 @@ pub(crate) enum Control {
     Lend(OpenRequest),
     /// Opens the newest snapshot that a majority has confirmed.
     LendAgreed(OpenRequest),
+    /// A step of the backup's cut with this number.
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only services take backups"))]
+    Cut(u64, CutRequest),
     /// Asks the leader to compare the states.
     #[cfg(feature = "ctl")]
     Recheck,

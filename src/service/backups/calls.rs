@@ -7,7 +7,8 @@ use bytes::Bytes;
 use paxos_core::ids::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use super::{Backups, images, lost_groups, text};
+use super::{Backups, images, leaders, lost_groups, text};
+use crate::runtime::mailbox::cuts::LogEnd;
 use crate::runtime::switch::Incoming;
 use crate::service::control::calls::{self, BACKUPS};
 use crate::service::groups::Groups;
@@ -19,6 +20,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first byte of a reply. The result or the error's message follows.
 const SUCCESS: u8 = 0;
 const FAILURE: u8 = 1;
+/// Begins the message with which every release refuses a call that it does not know.
+const INVALID: &str = "invalid call: ";
 
 #[derive(Deserialize, Serialize)]
 pub(super) enum Call {
@@ -39,6 +42,18 @@ pub(super) enum Call {
     LastVoters,
     /// Returns the committed slots that the log of the host's replica holds.
     Extent(GroupId),
+    /// Returns the groups that the host leads, with their rounds.
+    Leaders,
+    /// Holds the proposals of those groups under a random number, and returns where their logs end.
+    Hold { cut: u64, limit: Duration },
+    /// Ends the holds, confirms that these logs have not grown meanwhile, and keeps their states.
+    Keep { cut: u64, ends: Vec<(GroupId, LogEnd)> },
+    /// Like `Open`, for a state that is kept.
+    OpenKept { cut: u64, group: GroupId, image: u64 },
+    /// Says that the states are still wanted.
+    Renew { cut: u64 },
+    /// Ends the holds, and drops the states.
+    End { cut: u64 },
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -46,20 +61,34 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
+    let answer = ask_if_known(groups, host, call).await?;
+    answer.ok_or_else(|| format!("{host} runs an earlier release; upgrade it"))
+}
+
+/// Returns `None` if the host's release does not know the call.
+pub(super) async fn ask_if_known(
+    groups: &Groups,
+    host: ReplicaId,
+    call: Call,
+) -> Result<Option<Bytes>, String> {
     let limit = match call {
-        Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
+        Call::Open { .. } | Call::OpenKept { .. } | Call::Recover(_) => COPY_TIMEOUT,
+        Call::Hold { .. } | Call::Renew { .. } | Call::End { .. } => groups.hosts.request_timeout(),
         Call::Read { .. }
         | Call::Probe(_)
         | Call::Damaged
         | Call::Writing
         | Call::LastVoters
+        | Call::Leaders
+        | Call::Keep { .. }
         | Call::Extent(_) => SHORT_TIMEOUT,
     };
     let switch = &groups.host.resources().switch;
     let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
 
     match reply.split_first() {
-        Some((&SUCCESS, _)) => Ok(reply.slice(1..)),
+        Some((&SUCCESS, _)) => Ok(Some(reply.slice(1..))),
+        Some((_, reason)) if reason.starts_with(INVALID.as_bytes()) => Ok(None),
         Some((_, reason)) => Err(format!("on {host}: {}", String::from_utf8_lossy(reason))),
         None => Err(format!("{host} sent an empty reply")),
     }
@@ -77,7 +106,25 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
     let groups = backups.state.groups.get().expect("only a running host serves calls");
     let outcome = match postcard::from_bytes(&call.request.body) {
         Ok(Call::Open { group, image }) => {
-            return images::serve(&backups.open_images, groups, group, image, call).await;
+            let opening = images::open_current(groups, group);
+            return images::serve(&backups.open_images, groups, opening, image, call).await;
+        }
+        Ok(Call::OpenKept { cut, group, image }) => {
+            let opening = async { backups.cuts.open(cut, group).await.map(Some) };
+            return images::serve(&backups.open_images, groups, opening, image, call).await;
+        }
+        Ok(Call::Leaders) => Ok(encode(&leaders::led(groups))),
+        Ok(Call::Hold { cut, limit }) => return backups.cuts.hold(groups, cut, limit, call).await,
+        Ok(Call::Keep { cut, ends }) => {
+            backups.cuts.keep(groups, cut, ends).await.map(|()| Bytes::new())
+        }
+        Ok(Call::Renew { cut }) => {
+            backups.cuts.renew(cut);
+            Ok(Bytes::new())
+        }
+        Ok(Call::End { cut }) => {
+            backups.cuts.end(cut);
+            Ok(Bytes::new())
         }
         Ok(Call::Read { image }) => backups.open_images.read(image).await,
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
@@ -88,7 +135,7 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))
         }
-        Err(error) => Err(format!("invalid call: {error}")),
+        Err(error) => Err(format!("{INVALID}{error}")),
     };
     reply(groups, &call, outcome);
 }

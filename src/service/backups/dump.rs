@@ -13,8 +13,9 @@ pub type DumpError = Box<dyn Error + Send + Sync>;
 
 /// An application's own backup of the groups that it has created.
 ///
-/// The library backs up each group at a different instant. An application with invariants across
-/// groups declares [`crate::Kinds::dumped`] instead. A main group is still backed up as usual.
+/// The library backs up the states that all groups had at one instant. An application that wants another
+/// form, such as one without its open transactions, declares [`crate::Kinds::dumped`] instead. A main group
+/// is then backed up just before the dump.
 #[async_trait]
 pub trait Dump: Send + Sync + 'static {
     /// Writes the data of all created groups. It may run on any host, and on several at once.

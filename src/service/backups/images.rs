@@ -73,7 +73,7 @@ pub(super) async fn open_snapshot(node: &Shared) -> Result<Option<OpenSnapshot>,
 }
 
 /// Opens a snapshot with every write that was acknowledged before the call. Rule B7.
-async fn open_current(
+pub(super) async fn open_current(
     groups: &Arc<Groups>,
     group: GroupId,
 ) -> Result<Option<OpenSnapshot>, String> {
@@ -86,12 +86,12 @@ async fn open_current(
 pub(super) async fn serve(
     images: &OpenImages,
     groups: &Arc<Groups>,
-    group: GroupId,
+    opening: impl Future<Output = Result<Option<OpenSnapshot>, String>>,
     image: u64,
     call: Incoming,
 ) {
     let _permit = images.permits.acquire().await;
-    let OpenSnapshot { meta, reader } = match open_current(groups, group).await {
+    let OpenSnapshot { meta, reader } = match opening.await {
         Ok(Some(snapshot)) => snapshot,
         other => return reply(groups, &call, other.map(|_| Bytes::new())),
     };

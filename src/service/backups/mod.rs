@@ -6,7 +6,7 @@
 //!
 //! | Operation | While the hosts are stopped | While they run |
 //! |---|---|---|
-//! | Backup | | `take`, by hand or by `schedule`, reads each group from a host's `images` |
+//! | Backup | | `take`, by hand or by `schedule`, finds a `cut` with the `leaders`, and reads their `images` |
 //! | Restore | `restore` fills the first directory | `resume` lists its groups in the catalog |
 //! | Group 0 lost its quorum | `survivors` fills the first directory | `resume` |
 //! | Other groups lost theirs | | `lost_groups` |
@@ -14,9 +14,11 @@
 //! protocol.md §17 has the safety argument.
 
 mod calls;
+mod cut;
 mod dump;
 mod images;
 mod layout;
+mod leaders;
 mod lost_groups;
 mod merge;
 mod meters;
@@ -63,6 +65,7 @@ pub(crate) struct Backups {
     state: Arc<State>,
     pub(super) dump: DumpSlot,
     open_images: OpenImages,
+    cuts: leaders::Cuts,
     /// Lets this host bootstrap one successor of a lost group at a time.
     recovering: tokio::sync::Mutex<()>,
     meters: BackupMeters,
@@ -80,6 +83,7 @@ impl Backups {
             state,
             dump: DumpSlot::default(),
             open_images: OpenImages::default(),
+            cuts: leaders::Cuts::default(),
             recovering: tokio::sync::Mutex::default(),
             meters: BackupMeters::default(),
             configured: options.url.as_deref().map(open),

@@ -1,11 +1,12 @@
-//! Takes a backup of a running cluster. This host reads every group from one of its replicas, and
-//! writes all files itself.
+//! Takes a backup of a running cluster. This host reads every group from the replica that has kept its
+//! state of the cut, and writes all files itself.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use paxos_core::codec::decode_snapshot_meta;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
@@ -14,6 +15,7 @@ use paxos_env::time::system_now;
 use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, ask};
+use super::cut::{self, Cut, Found, Listing};
 use super::layout::{DUMP_FILE, Layout, group_file};
 use super::{Backups, GROUP_ZERO, running_groups, text};
 use crate::operations::backup::file::Encoder;
@@ -22,12 +24,14 @@ use crate::operations::backup_store::{
     BackupId, Destination, FileEntry, Levels, Manifest, Unreadable, Upload, next_position,
 };
 use crate::runtime::snapshot::image::Head;
-use crate::service::groups::{GroupError, Groups};
+use crate::service::groups::{GroupError, GroupSpec, Groups};
 use crate::service::protocol::profile::wall_millis;
 
 /// The number of groups that are copied at once.
 const COPIES_MAX: usize = 4;
-/// How often a group's hosts are tried, and the pause between those rounds.
+/// How many cuts are tried. Only one replica keeps each state, and it may fail or move before it is read.
+const CUTS_MAX: u32 = 3;
+/// How often a group's hosts are tried without a cut, and the pause between those rounds.
 const ROUNDS: u32 = 2;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
@@ -73,14 +77,14 @@ pub(crate) async fn take(
 }
 
 enum CopyError {
-    /// Another replica may do better.
+    /// Another replica or another cut may do better.
     Source(String),
-    Destination(String),
+    Final(String),
 }
 
 impl CopyError {
     fn destination(error: impl ToString) -> Self {
-        Self::Destination(text(error))
+        Self::Final(text(error))
     }
 }
 
@@ -90,6 +94,35 @@ struct Copied {
     last: Slot,
     /// `None` if the group has applied nothing.
     level: Option<Level>,
+}
+
+/// The files of a backup, and what its manifest says of them.
+#[derive(Default)]
+struct Contents {
+    files: Vec<FileEntry>,
+    layout: Layout,
+    levels: Levels,
+}
+
+impl Contents {
+    fn add_main(&mut self, copied: Copied) {
+        self.layout.has_main = true;
+        self.layout.position = copied.last.number();
+        self.files.push(copied.file);
+    }
+
+    fn add_created(&mut self, spec: GroupSpec, copied: Copied) {
+        if let Some(level) = copied.level {
+            self.levels.add_kind(&spec.kind, level.machine);
+        }
+        self.files.push(copied.file);
+        self.layout.groups.push(spec);
+    }
+
+    fn set_level(&mut self, level: Level) {
+        self.layout.level = level.machine;
+        self.levels.add_library(level.library);
+    }
 }
 
 struct Job<'a> {
@@ -140,32 +173,9 @@ impl Job<'_> {
 
     /// Writes all files except the manifest.
     async fn write(&self) -> Result<Manifest, String> {
-        let mut layout = Layout {
-            has_main: !self.backups.state.is_host,
-            has_dump: self.groups.kinds.is_dumped,
-            ..Layout::default()
-        };
-        let mut files = Vec::new();
-        let mut levels = Levels::default();
-
-        // The main group goes first, so that the backup has every group that it refers to.
-        if layout.has_main {
-            self.progress.set_step("copying the main group");
-            let Copied { file, last, .. } =
-                self.copy(GROUP_ZERO).await?.expect("group 0 is never retired");
-            layout.position = last.number();
-            files.push(file);
-        }
-        if layout.has_dump {
-            files.push(self.write_dump().await?);
-        } else {
-            files.extend(self.copy_created(&mut layout, &mut levels).await?);
-        }
+        let Contents { files, mut layout, levels } = self.write_files().await?;
 
         let now_millis = u64::try_from(wall_millis(system_now())).unwrap_or(0);
-        let level = self.groups.hosts.level();
-        layout.level = level.machine;
-        levels.add_library(level.library);
         if !layout.is_only_main() {
             layout.position = now_millis;
         }
@@ -214,33 +224,121 @@ impl Job<'_> {
         upload.finish().await.map_err(text)
     }
 
-    /// Copies the groups of the catalog, and adds them to `layout` and `levels`.
-    async fn copy_created(
-        &self,
-        layout: &mut Layout,
-        levels: &mut Levels,
-    ) -> Result<Vec<FileEntry>, String> {
-        self.groups.refresh().await.map_err(text)?;
-        let specs = {
-            let catalog = self.groups.catalog();
-            layout.retired = catalog.retired_ids();
-            catalog.specs()
-        };
+    async fn write_files(&self) -> Result<Contents, String> {
+        let mut attempts = 1;
+        loop {
+            match self.try_write_files().await {
+                Ok(contents) => return Ok(contents),
+                Err(CopyError::Source(reason)) if attempts < CUTS_MAX => {
+                    tracing::info!(reason, "the backup begins again");
+                    self.destination.delete(self.id).await.map_err(text)?;
+                    sleep(ROUND_PAUSE * attempts).await;
+                    attempts += 1;
+                }
+                Err(CopyError::Source(reason) | CopyError::Final(reason)) => return Err(reason),
+            }
+        }
+    }
 
+    async fn try_write_files(&self) -> Result<Contents, CopyError> {
+        if self.groups.kinds.is_dumped {
+            return self.copy_separately().await.map_err(CopyError::Final);
+        }
+
+        self.progress.set_step("taking all groups at one instant");
+        match cut::find(self.groups).await.map_err(CopyError::Final)? {
+            Found::Cut(cut) => {
+                let contents = cut.renewed_during(self.groups, Box::pin(self.copy_cut(&cut))).await;
+                cut.end(self.groups).await;
+                contents
+            }
+            Found::NoGroups => {
+                let contents = self.copy_separately().await.map_err(CopyError::Final)?;
+                if !contents.layout.groups.is_empty() {
+                    return Err(CopyError::Source(
+                        "the first group was created meanwhile".to_owned(),
+                    ));
+                }
+                Ok(contents)
+            }
+            // That release cannot hold its groups, and a rollout is when a backup is most needed.
+            Found::EarlierRelease(host) => {
+                tracing::warn!(
+                    "{host} runs an earlier release, so this backup takes each group at its own instant"
+                );
+                self.copy_separately().await.map_err(CopyError::Final)
+            }
+        }
+    }
+
+    async fn copy_cut(&self, cut: &Cut) -> Result<Contents, CopyError> {
+        let Listing { specs, retired, level } = &cut.listing;
+        let mut contents = Contents::default();
+        contents.layout.retired.clone_from(retired);
+        contents.set_level(*level);
+
+        if !self.backups.state.is_host {
+            self.progress.set_step("copying the main group");
+            contents.add_main(self.copy_kept(cut, GROUP_ZERO).await?);
+        }
+
+        let copies = specs.clone().into_iter();
+        let copies = copies.map(|spec| async { (self.copy_kept(cut, spec.group).await, spec) });
+        let mut copies = stream::iter(copies).buffered(COPIES_MAX);
+        loop {
+            self.show_progress(&contents, specs.len());
+            let Some((outcome, spec)) = copies.next().await else { return Ok(contents) };
+            contents.add_created(spec, outcome?);
+        }
+    }
+
+    async fn copy_kept(&self, cut: &Cut, group: GroupId) -> Result<Copied, CopyError> {
+        let (host, slot) = cut.kept[&group];
+        match self.copy_from(host, group, Some((cut.id, slot))).await {
+            Err(CopyError::Source(reason)) => {
+                Err(CopyError::Source(format!("cannot back up {group}: {reason}")))
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn show_progress(&self, contents: &Contents, total: usize) {
+        let copied = contents.layout.groups.len();
+        self.progress.set_step(format!("{copied} of {total} groups are copied"));
+    }
+
+    /// Copies each group at its own instant, or lets the application dump the created ones.
+    async fn copy_separately(&self) -> Result<Contents, String> {
+        let mut contents = Contents::default();
+        // The main group goes first, so that the backup has every group that it refers to.
+        if !self.backups.state.is_host {
+            self.progress.set_step("copying the main group");
+            contents.add_main(self.copy(GROUP_ZERO).await?.expect("group 0 is never retired"));
+        }
+
+        if self.groups.kinds.is_dumped {
+            contents.layout.has_dump = true;
+            contents.files.push(self.write_dump().await?);
+        } else {
+            self.copy_created(&mut contents).await?;
+        }
+        contents.set_level(self.groups.hosts.level());
+        Ok(contents)
+    }
+
+    async fn copy_created(&self, contents: &mut Contents) -> Result<(), String> {
+        let Listing { specs, retired, .. } = Listing::current(self.groups).await?;
         let total = specs.len();
-        let ids_before = total + layout.retired.len();
+        let ids_before = total + retired.len();
+        contents.layout.retired = retired;
+
         let copies = specs.into_iter().map(|spec| async { (self.copy(spec.group).await, spec) });
         let mut copies = stream::iter(copies).buffered(COPIES_MAX);
-        let mut files = Vec::new();
         loop {
-            self.progress.set_step(format!("{} of {total} groups are copied", files.len()));
-            let Some((outcome, spec)) = copies.next().await else { return Ok(files) };
-            if let Some(Copied { file, level, .. }) = outcome? {
-                if let Some(level) = level {
-                    levels.add_kind(&spec.kind, level.machine);
-                }
-                files.push(file);
-                layout.groups.push(spec);
+            self.show_progress(contents, total);
+            let Some((outcome, spec)) = copies.next().await else { return Ok(()) };
+            if let Some(copied) = outcome? {
+                contents.add_created(spec, copied);
             } else if self.count_ids() > ids_before {
                 return Err(format!(
                     "{} was retired during the backup, and its data may have moved to a new \
@@ -248,7 +346,7 @@ impl Job<'_> {
                     spec.group
                 ));
             } else {
-                layout.retired.push((spec.group, None));
+                contents.layout.retired.push((spec.group, None));
             }
         }
     }
@@ -274,10 +372,10 @@ impl Job<'_> {
 
             reasons.clear();
             for host in hosts {
-                match self.copy_from(host, group).await {
+                match self.copy_from(host, group, None).await {
                     Ok(copied) => return Ok(Some(copied)),
                     Err(CopyError::Source(reason)) => reasons.push(reason),
-                    Err(CopyError::Destination(reason)) => return Err(reason),
+                    Err(CopyError::Final(reason)) => return Err(reason),
                 }
             }
         }
@@ -291,9 +389,19 @@ impl Job<'_> {
         self.groups.hosts_of(group).await
     }
 
-    async fn copy_from(&self, host: ReplicaId, group: GroupId) -> Result<Copied, CopyError> {
+    /// Copies the state that the host has kept for a cut, with its slot, or else its current one.
+    async fn copy_from(
+        &self,
+        host: ReplicaId,
+        group: GroupId,
+        kept: Option<(u64, Slot)>,
+    ) -> Result<Copied, CopyError> {
         let image = paxos_env::random::next_u64();
-        let opened = ask(self.groups, host, Call::Open { group, image }).await;
+        let opened = match kept {
+            Some((_, Slot::ZERO)) => Ok(Bytes::new()),
+            Some((cut, _)) => ask(self.groups, host, Call::OpenKept { cut, group, image }).await,
+            None => ask(self.groups, host, Call::Open { group, image }).await,
+        };
         let opened = opened.map_err(CopyError::Source)?;
         let meta = (!opened.is_empty()).then(|| decode_snapshot_meta(&opened)).transpose();
         let meta = meta.map_err(|error| CopyError::Source(text(error)))?;
@@ -302,8 +410,7 @@ impl Job<'_> {
         let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica: host };
         let mut encoder = Encoder::new(origin, self.groups.settings.application.as_deref());
         let bytes = meta.as_ref().map_or(0, |meta| meta.bytes);
-        let mut upload =
-            self.create(&group_file(group), bytes).await.map_err(CopyError::Destination)?;
+        let mut upload = self.create(&group_file(group), bytes).await.map_err(CopyError::Final)?;
 
         let mut level = None;
         if let Some(meta) = &meta {

@@ -19,6 +19,7 @@ mod departures;
 mod embedded;
 mod error;
 mod first_level;
+mod floor;
 mod health;
 mod hosts;
 pub(super) mod kinds;

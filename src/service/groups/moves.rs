@@ -100,7 +100,12 @@ impl Groups {
         let step = match membership.epoch().cmp(&entry.membership.epoch()) {
             core::cmp::Ordering::Greater => Step::Report,
             core::cmp::Ordering::Equal => {
-                let change = next_change(&entry.membership, &entry.target)?;
+                let mut target = entry.target.clone();
+                // A founder that is removed could not raise the group to its first level.
+                if node.level_hold.is_set() {
+                    target.extend(entry.voters());
+                }
+                let change = next_change(&entry.membership, &target)?;
                 Step::Change(entry.with_replica_ids(change)?)
             }
             core::cmp::Ordering::Less => return None,

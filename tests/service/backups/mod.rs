@@ -4,6 +4,7 @@ mod destinations;
 mod exports;
 mod faults;
 mod history;
+mod instants;
 mod numbers;
 mod restores;
 mod schedule;

@@ -1,16 +1,24 @@
 //! Slots, ids and the positions of streams, through restores and recoveries.
 
 use paxos::operations::backup::{Backup, Progress};
-use paxos::service::Survivors;
+use paxos::operations::backup_store::{BackupOptions, StoredBackup};
+use paxos::service::{Survivors, restore_stored};
 use paxos::sim::simulate;
 use paxos::tables::{AnyTable, Table, Tables, Transaction};
 use paxos::types::cluster::Slot;
 use paxos::types::error::StreamEnd;
-use paxos::{App, AppNode, Context, TableApp, TestCluster};
+use paxos::{
+    App, AppNode, Context, GroupId, HostService, Kinds, Opener, Service, TableApp, TestCluster,
+};
 use paxos_env::fs;
 use scratch_space::Scratch;
 use serde::{Deserialize, Serialize};
+use testkit::eventually;
 use tokio::time::timeout;
+
+use super::instants::back_up;
+use crate::support::counters::Release;
+use crate::support::hosts::create_empty;
 
 /// Answers each command with its slot and the next id.
 #[derive(Default, Deserialize, Serialize)]
@@ -82,6 +90,76 @@ fn two_restores_of_one_backup_repeat_no_number_and_end_earlier_streams() {
                 let resumed = node.commands_from(position).await.unwrap().next().await;
                 assert!(matches!(resumed, Err(StreamEnd::Trimmed { .. })), "{resumed:?}");
             }
+        }
+    });
+}
+
+async fn start_branches(cluster: &TestCluster) -> Vec<HostService> {
+    let open = |settings| async {
+        let kinds = Kinds::new()
+            .app("tickets", |_| Tickets(0))
+            .tables::<Slots>("slots")
+            .app("raised", |_| Release::<3>(0));
+        let node = Opener::new(settings).kinds(kinds).app(Tickets(0)).await?;
+        Ok(Service::clone(&node))
+    };
+    cluster.start_with(open).await.unwrap().iter().map(Service::host).collect()
+}
+
+/// **B15** A group that is created in a restored or recovered cluster begins with one voter, which takes a
+/// floor as in B13. It acknowledges no command before it has a second voter.
+#[test]
+#[ignore = "slow"]
+fn groups_that_are_created_again_repeat_no_number_and_get_their_voters_and_level() {
+    simulate(async {
+        let cluster = TestCluster::new(4).unwrap();
+        let scratch = Scratch::new();
+        let mut hosts = start_branches(&cluster).await;
+        let backup = back_up(&hosts[0], scratch.path()).await.unwrap();
+        let backup = StoredBackup::find(backup.to_str().unwrap(), &BackupOptions::default()).await;
+        let backup = backup.unwrap();
+
+        let [tickets, slots, raised] = [1, 2, 3].map(GroupId::new);
+        let mut last = [0; 3];
+        for round in 0..3 {
+            if round > 0 {
+                wipe(&cluster, &[0, 1, 2, 3]).await;
+                let address = &cluster.settings(0).peers[0];
+                restore_stored(&backup, &cluster.dir(0), address, &Progress::default())
+                    .await
+                    .unwrap();
+                hosts = start_branches(&cluster).await;
+            }
+            let host = &hosts[round];
+            for (group, kind) in [(tickets, "tickets"), (slots, "slots"), (raised, "raised")] {
+                create_empty(host, group, kind).await;
+            }
+
+            let (slot, id) =
+                host.group::<Tickets>(tickets).await.unwrap().execute(()).await.unwrap();
+            let stamps = host.group::<Tables<Slots>>(slots).await.unwrap().execute(()).await;
+            let next = [slot, id, stamps.unwrap().unwrap()[0]];
+            assert!(
+                next.iter().zip(last).all(|(next, last)| *next > last),
+                "{next:?} after {last:?}"
+            );
+            last = next;
+
+            let is_settled = |placement: &paxos::service::Placement| {
+                !placement.is_moving && placement.voters.len() == 3
+            };
+            eventually("the voters", async || {
+                host.placements().iter().all(is_settled).then_some(())
+            })
+            .await;
+            let level = |host: &HostService| {
+                let mut groups = host.host()?.status().into_iter();
+                Some(groups.find(|status| status.group == raised)?.node?.level.machine)
+            };
+            eventually("the level", async || {
+                (hosts.iter().find_map(level) == Some(3)).then_some(())
+            })
+            .await;
         }
     });
 }

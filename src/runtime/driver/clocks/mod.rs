@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{LogClock, ReplicaId, Time};
-use paxos_core::output::{ProposeError, Proposed};
+use paxos_core::output::{NotProposed, ProposeError, Proposed};
 use paxos_core::pacing::Throttle;
 use paxos_core::port::Lane;
 use paxos_core::replica::Replica;
@@ -98,6 +98,11 @@ impl ClockWatch {
         due: LogClock,
         now: Time,
     ) -> Result<Proposed, ProposeError> {
+        // A timer or an audit in any one of many groups would spoil a backup's cut.
+        if !env.holds.is_empty() {
+            return Err(ProposeError { commands, reason: NotProposed::Busy });
+        }
+
         let stamp = self.stamp(env, replica);
         let proposed = replica.propose(commands, stamp.clock.max(due), now)?;
 

@@ -568,6 +568,8 @@ impl Snapshots {
 pub(crate) struct SnapshotInit {
     /// Whether the storage has no snapshot store.
     pub(crate) lacks_store: bool,
+    /// Whether a sole founder moves to a floor even if it has no data. Rule B15.
+    pub(crate) begins_at_floor: bool,
     pub(crate) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
     /// Restorable full images, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,

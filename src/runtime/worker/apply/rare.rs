@@ -18,6 +18,7 @@ pub(super) enum Rare<'a> {
     CheckReplay,
     Markers(&'a Batch),
     Opinions,
+    Kept,
     MarkApplied,
     End,
 }
@@ -40,6 +41,7 @@ impl Untyped {
                     self.apply_markers(batch).await?;
                 }
                 Rare::Opinions => self.send_opinions().await?,
+                Rare::Kept => self.open_kept(None).await,
                 Rare::MarkApplied => self.write_mark(Some(self.applied)).await?,
                 Rare::End => {
                     // The next incarnation may open the same files. No snapshot depends on the outcome.

@@ -40,7 +40,7 @@ pub(crate) enum RestoreStep {
     Enter(RestoreStage),
     /// Records the retired ids of the backup, each with its successor if it has one.
     Retired(Vec<(GroupId, Option<GroupId>)>),
-    /// Lists a group of the backup, which `founder` has bootstrapped.
+    /// Lists a group of the backup, which `founder` has bootstrapped, or a new one that it founds alone.
     List {
         spec: GroupSpec,
         founder: ReplicaId,
@@ -126,6 +126,11 @@ impl Catalog {
         let successors: BTreeSet<_> = self.restores.successors.values().collect();
         let ids = (SUCCESSOR_BASE + 1..u64::MAX).map(GroupId::new);
         ids.filter(move |group| self.is_unused(*group) && !successors.contains(group))
+    }
+
+    /// Returns whether a creation of this id would make a new group now.
+    pub(crate) fn would_create(&self, group: GroupId) -> bool {
+        self.id_to_create(group).is_ok_and(|id| id == group) && self.is_unused(group)
     }
 
     fn is_unused(&self, group: GroupId) -> bool {

@@ -8,7 +8,7 @@ use paxos_core::ids::{ClusterId, GroupId, Slot};
 
 use super::recorder::{Entry, FOUNDING, Head, STEP, TIMER, WRITE};
 use crate::sim::Rng;
-use crate::sim::cluster::app::{Command, Program, Replayed, Sample, triggers_bug};
+use crate::sim::cluster::app::{Command, MAIN, Program, Replayed, Sample, triggers_bug};
 use crate::sim::cluster::outcome::{Broken, Check};
 
 /// For each group, the writes that a copy of the data must include.
@@ -53,6 +53,8 @@ impl Timeline {
 #[derive(Default)]
 pub(crate) struct History {
     timelines: BTreeMap<(ClusterId, GroupId), Timeline>,
+    /// The floors of the groups that a restored or recovered cluster lacks, and may create again.
+    missing_floors: BTreeMap<(ClusterId, GroupId), Slot>,
     commands: BTreeMap<String, (GroupId, Vec<u8>)>,
     rejected: BTreeSet<(ClusterId, String)>,
     observations: Vec<Observation>,
@@ -129,7 +131,7 @@ impl History {
         Ok(())
     }
 
-    /// Rule B13: checks the slot of a write that a client has sent to this cluster.
+    /// Rules B13 and B15: checks the slot of a write that a client has sent to this cluster.
     pub(crate) fn check_floor(
         &self,
         cluster: ClusterId,
@@ -137,8 +139,10 @@ impl History {
         sent_at: Duration,
         write: Head,
     ) -> Result<(), Broken> {
-        let Some(timeline) = self.timelines.get(&(cluster, group)) else { return Ok(()) };
-        let Timeline { floor, forked_until, .. } = *timeline;
+        let (floor, forked_until) = match self.timelines.get(&(cluster, group)) {
+            Some(timeline) => (timeline.floor, timeline.forked_until),
+            None => (self.missing_floors.get(&(cluster, group)).copied().unwrap_or_default(), None),
+        };
         let is_above =
             |entry: Rc<Entry>| floor < entry.cx.slot() && floor.number() <= entry.cx.floor();
         if forked_until > Some(sent_at) || write.last().is_some_and(is_above) {
@@ -174,6 +178,21 @@ impl History {
         self.heads(cluster).into_keys().filter_map(earlier).collect()
     }
 
+    /// Returns when the latest write was sent that lies within these last slots of a cluster's groups.
+    pub(crate) fn last_sent_within(
+        &self,
+        cluster: ClusterId,
+        ends: &BTreeMap<GroupId, Slot>,
+    ) -> Option<Duration> {
+        let is_within = |seen: &&Observation| {
+            let slot = seen.sample.head.last().map(|entry| entry.cx.slot());
+            let is_included =
+                slot.zip(ends.get(&seen.group)).is_some_and(|(slot, end)| slot <= *end);
+            seen.cluster == cluster && seen.write.is_some() && is_included
+        };
+        self.observations.iter().filter(is_within).map(|seen| seen.sent_at).max()
+    }
+
     /// Returns the newest write that each cluster has acknowledged in each group.
     pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (ClusterId, GroupId, Head)> {
         let live = self.timelines.iter().filter(|((_, group), _)| !self.retired.contains(group));
@@ -185,6 +204,10 @@ impl History {
     /// Records what a restored or recovered cluster begins with.
     pub(crate) fn begin(&mut self, cluster: ClusterId, heads: Heads) {
         self.timelines.retain(|(of, _), _| *of != cluster);
+        let seen: BTreeSet<_> = self.observations.iter().map(|seen| seen.group).collect();
+        for group in seen.into_iter().filter(|group| *group != MAIN && !heads.contains_key(group)) {
+            self.missing_floors.insert((cluster, group), self.highest_seen(group));
+        }
         for (group, kept) in heads {
             let timeline =
                 Timeline { kept, floor: self.highest_seen(group), ..Timeline::default() };

@@ -1,8 +1,10 @@
 //! Backups, restores and recoveries, which the operator does in haste and sometimes without need.
 
 use core::time::Duration;
+use std::path::Path;
 
 use futures::future::join_all;
+use paxos_core::ids::GroupId;
 use tokio::time::{sleep, timeout};
 
 use super::faults::{Outage, pick_file, plan_power_cut};
@@ -10,11 +12,11 @@ use super::routine::created_group;
 use super::tables::damage_pages;
 use super::{Done, PATIENCE, becomes_ready, linger};
 use crate::operations::admin::{Answer, Request};
-use crate::operations::backup::BackupInfo;
+use crate::operations::backup::{Backup, BackupInfo};
 use crate::operations::backup_store::{BackupOptions, Destination, StoredBackup};
 use crate::sim::Rng;
 use crate::sim::cluster::app::{MAIN, SEGMENT, SEGMENT_FILE};
-use crate::sim::cluster::checks::copies::format_of;
+use crate::sim::cluster::checks::copies::{format_of, on_copy};
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::clients::send;
 use crate::sim::cluster::node::{Config, LOG, Node, Role};
@@ -43,8 +45,37 @@ pub(super) async fn back_up(site: &Site, node: &Node, is_local: bool) -> Option<
     };
     let disk = is_local.then(|| node.machine.disk().snapshot());
     let saved = Saved { location: report.url, disk, cluster, heads };
+    check_instant(site, &saved);
     site.backups.borrow_mut().push(saved.clone());
     Some(saved)
+}
+
+/// Checks that a backup in a directory has all that clients had seen before they sent any of its writes.
+/// Rule B14.
+fn check_instant(site: &Site, saved: &Saved) {
+    let Some(disk) = &saved.disk else { return };
+    let dir = Path::new(saved.location.trim_start_matches("file://"));
+    // A group that was replaced or retired has no such file.
+    let end_of = |group: GroupId| {
+        let backup = on_copy(disk, || Backup::open(dir.join(format!("{}.backup", group.number()))));
+        let info = *backup.ok()?.info();
+        (info.origin.cluster == saved.cluster).then_some((group, info.last))
+    };
+    let ends = (0..=site.setup.groups_max()).map(GroupId::new).filter_map(end_of).collect();
+
+    let history = site.history.borrow();
+    let Some(sent_at) = history.last_sent_within(saved.cluster, &ends) else { return };
+    for (group, head) in history.heads_at(saved.cluster, sent_at) {
+        if let Some((entry, end)) = head.last().zip(ends.get(&group))
+            && entry.cx.slot() > *end
+        {
+            let detail =
+                format!("{group} ends at {end}, before {head}, which was seen by {sent_at:?}");
+            site.check(Err(
+                Check::Writes.broken("a backup has an effect without its cause", detail)
+            ));
+        }
+    }
 }
 
 /// Exports a running, a stopped or a crashed node, and checks the file.

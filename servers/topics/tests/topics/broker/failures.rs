@@ -216,9 +216,9 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     cluster.ready().await;
     assert!(append(&cluster, "a").await > restored + 1);
 
-    // This is what a restore finds if a topic was deleted during the backup.
+    // This is what a restore finds if a topic was deleted during a backup of release 0.1.9.
     cluster
         .admin(0, &Request::InGroup { group: FIRST_PARTITION, request: Box::new(Request::Retire) });
     cluster.brokers[0].wait_for_output("starts again without records");
-    assert_eq!(append(&cluster, "a").await, 0);
+    assert!(append(&cluster, "a").await > restored + 2, "a new partition begins at a floor");
 }

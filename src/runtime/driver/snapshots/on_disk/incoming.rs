@@ -369,6 +369,7 @@ impl Snapshots {
         let incoming = &mut self.incoming;
         match event {
             CopyEvent::Opened(id, opened) => self.on_views_opened(deps, id, opened, now),
+            CopyEvent::Kept(cut, opened) => self.on_kept_views_opened(deps, cut, opened, now),
             CopyEvent::Holdings(holdings) => {
                 incoming.lists += 1;
                 incoming.listing = Listing::Ready(holdings);

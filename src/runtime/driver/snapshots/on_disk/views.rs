@@ -3,6 +3,8 @@
 //! A backup file begins with its image's length and digest, so a backup gets two views of one slot:
 //! the first is measured, and the second is read.
 
+mod kept;
+
 use core::task::{Poll, Waker};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,7 @@ use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
+use self::kept::Kept;
 use super::offers::Unconfirmed;
 use crate::runtime::driver::Env;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
@@ -31,6 +34,8 @@ use crate::runtime::snapshot::view::{View, ViewReader, ViewReply, ViewRequest};
 /// A view is abandoned if its stream neither yields nor wakes for this long.
 const STALL_MAX: Duration = Duration::from_secs(300);
 const SPACE_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for views that nobody reads yet. Each busy group of a host has those during a backup.
+const UNREAD_SPACE_INTERVAL: Duration = Duration::from_millis(500);
 /// A view must leave a quarter of the space that was free when it was opened, within these limits.
 const RESERVE_BYTES_MIN: u64 = 4 << 20;
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
@@ -49,6 +54,8 @@ pub(in super::super) struct Views {
     stateless: BTreeSet<ReplicaId>,
     by_id: BTreeMap<u64, Entry>,
     last_id: u64,
+    /// The states that backups have yet to read, by the number of their cut.
+    kept: BTreeMap<u64, Kept>,
     /// After a failure, peers are sent to other replicas for a while.
     retry: Retry,
     /// The time of the next measurement of the disk, or `None` during one.
@@ -79,6 +86,8 @@ enum Reader {
     },
     /// The request, until it has been answered.
     Backup(Option<OpenRequest>),
+    /// The backup with this cut, which has not asked yet.
+    Kept(u64),
 }
 
 /// A peer's read, or else a measurement. It is submitted again whenever the stream wakes.
@@ -112,6 +121,10 @@ impl Job {
 }
 
 impl Entry {
+    fn new(reader: Reader) -> Self {
+        Self { reader, meta: None, views: Vec::new(), job: None, free_bytes_at_start: None }
+    }
+
     fn peer(&self) -> Option<(ReplicaId, ImageDigest)> {
         if let Reader::Peer { id, token, .. } = self.reader { Some((id, token)) } else { None }
     }
@@ -121,6 +134,7 @@ impl Entry {
             Reader::Peer { heard_at, .. } => now.since(*heard_at) >= silence,
             Reader::Backup(Some(request)) => request.is_closed(),
             Reader::Backup(None) => self.views.iter().all(|view| Arc::strong_count(view) == 1),
+            Reader::Kept(_) => false,
         }
     }
 
@@ -160,6 +174,7 @@ impl Views {
             stateless: BTreeSet::new(),
             by_id: BTreeMap::new(),
             last_id: 0,
+            kept: BTreeMap::new(),
             retry: Retry::new(timeout * 4),
             measure_at: Some(Time::ZERO),
             base_bytes: 0,
@@ -223,9 +238,7 @@ impl Snapshots {
         views.last_id += 1;
 
         let id = views.last_id;
-        let entry =
-            Entry { reader, meta: None, views: Vec::new(), job: None, free_bytes_at_start: None };
-        views.by_id.insert(id, entry);
+        views.by_id.insert(id, Entry::new(reader));
         env.apply_tx.send(ApplyMsg::Copy(Box::new(CopyJob::OpenViews { id, count, holdings })));
     }
 
@@ -284,7 +297,7 @@ impl Snapshots {
         if let Some(((peer, _), on_disk)) = entry.peer().zip(self.on_disk.as_mut()) {
             on_disk.pins.on_view(peer, &meta, now);
             self.checkpoint_own(deps.history, &meta);
-        } else {
+        } else if matches!(entry.reader, Reader::Backup(_)) {
             entry.job = Some(Job::new(None, &deps.env.shared, now));
         }
     }
@@ -408,7 +421,10 @@ impl Snapshots {
         now: Time,
     ) {
         let views = &mut self.views;
-        views.measure_at = Some(now.after(SPACE_INTERVAL));
+        let is_unread = views.by_id.values().all(|entry| matches!(entry.reader, Reader::Kept(_)));
+        let is_slow = is_unread && !views.by_id.is_empty();
+        views.measure_at =
+            Some(now.after(if is_slow { UNREAD_SPACE_INTERVAL } else { SPACE_INTERVAL }));
         if self.on_disk.as_ref().is_some_and(|on_disk| on_disk.failed_at.is_none()) {
             views.base_bytes = 0;
         }
@@ -471,6 +487,7 @@ impl Snapshots {
             // The caller may have stopped waiting.
             Reader::Backup(Some(request)) => drop(request.send(Err(cause.to_owned()))),
             Reader::Backup(None) => {}
+            Reader::Kept(cut) => drop(self.views.kept.insert(cut, Kept::Lost(cause.to_owned()))),
         }
         self.submit_snapshot_job(SnapshotJob::CloseViews(entry.views, cause.to_owned()));
     }

@@ -9,7 +9,7 @@ use paxos_transport_quic::Limits;
 use super::error::{Origin, shown_name};
 use super::keys::{self, Field, Key, Kind};
 use super::value::Value;
-use super::{Credentials, Secret, Settings, SettingsError, address, file};
+use super::{Credentials, Secret, Settings, SettingsError, address, file, literal};
 use crate::types::options::timeouts::{Fixed, WAN_REQUEST_TIMEOUT};
 
 /// A known key with its value.
@@ -49,6 +49,13 @@ impl Entry {
         self.key.name.split_once('.').map_or(self.key.name, |(table, _)| table)
     }
 
+    /// Returns whether a line of an env file has probably passed its comment on. In TOML and in code,
+    /// quotes show where a value ends, and the name of a file that exists is right too.
+    fn has_comment(&self) -> bool {
+        let is_comment = |text| literal::has_comment(text) && !paxos_env::fs::is_present(text);
+        matches!(self.origin, Origin::Variable(_)) && self.value.text().is_some_and(is_comment)
+    }
+
     fn error(&self, why: &str) -> SettingsError {
         match self.origin {
             Origin::Variable(_) => self.origin.error(why),
@@ -75,7 +82,15 @@ impl Settings {
         check_alternatives(&entries)?;
         self.check_same_kind(&entries)?;
         for entry in entries {
-            self.set(&entry).map_err(|why| entry.error(&why))?;
+            let has_comment = entry.has_comment();
+            let hint = if has_comment { "; a comment after a value is part of it" } else { "" };
+            self.set(&entry).map_err(|why| entry.error(&format!("{why}{hint}")))?;
+
+            self.commented.retain(|name| *name != entry.key.name);
+            // The paths are checked whatever their source. A previous secret must stay as it was.
+            if has_comment && !["dir", "admin", "previous_secret"].contains(&entry.key.name) {
+                self.commented.push(entry.key.name);
+            }
         }
         Ok(self)
     }

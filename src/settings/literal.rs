@@ -1,12 +1,12 @@
 //! Recognizes values that were written for a shell or a template, and arrived without one.
 //!
-//! Manifests and `docker run --env-file` keep quotes and variable references as they are. Most
-//! settings then fail to parse, but any text can be a secret or a path.
+//! Manifests and `docker run --env-file` keep quotes, comments and variable references as they are.
+//! Most settings then fail to parse, but any text can be a secret, a name or a path.
 
 use std::path::Path;
 
 use super::error::escaped_path;
-use super::{AdminSocket, Credentials, Settings};
+use super::{AdminSocket, Credentials, Settings, keys};
 
 const QUOTES: [char; 7] = ['"', '\'', '`', '\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}'];
 /// The prefixes with which common tools refer to a secret that is kept elsewhere.
@@ -28,6 +28,12 @@ impl Settings {
             found
                 .extend(of_path(path).map(|why| format!("`{key}` ({}) {why}", escaped_path(path))));
         }
+        found.extend(self.commented.iter().map(|key| {
+            let variable = keys::variable_of(key);
+            format!(
+                "{variable} includes a comment (if the # is meant, give `{key}` in a TOML file)"
+            )
+        }));
         (!found.is_empty()).then(|| found.join("; "))
     }
 }
@@ -68,12 +74,14 @@ pub(super) fn of_path(path: &Path) -> Option<&'static str> {
     }
 }
 
-/// Looks for a `#` after white space. One before a digit is a number sign, as in `disk #2`.
-fn has_comment(text: &str) -> bool {
-    text.match_indices('#').any(|(at, _)| {
-        text[..at].ends_with(char::is_whitespace)
-            && !text[at + 1..].starts_with(|next: char| next.is_ascii_digit())
-    })
+/// Looks for a `#` after white space, or for a comment alone. A `#` before a digit is a number sign,
+/// as in `disk #2`.
+pub(super) fn has_comment(text: &str) -> bool {
+    text.starts_with("# ")
+        || text.match_indices('#').any(|(at, _)| {
+            text[..at].ends_with(char::is_whitespace)
+                && !text[at + 1..].starts_with(|next: char| next.is_ascii_digit())
+        })
 }
 
 fn is_quoted(text: &str) -> bool {

@@ -172,6 +172,8 @@ pub struct Settings {
     pub dead_after: Option<Duration>,
     pub(crate) adapters: Adapters,
     pub(crate) origins: Origins,
+    /// The keys whose variable had a comment after its value.
+    pub(crate) commented: Vec<&'static str>,
 }
 
 /// The way nodes and remote clients authenticate each other.
@@ -285,6 +287,7 @@ impl Default for Settings {
             dead_after: Some(Duration::from_secs(300)),
             adapters: Adapters::default(),
             origins: Origins::default(),
+            commented: Vec::new(),
         }
     }
 }

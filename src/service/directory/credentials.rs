@@ -103,13 +103,14 @@ pub(crate) fn check_protections(
     Err(ServiceError::Credentials(refusal))
 }
 
-/// Refuses to create a replica with a secret or a path that is probably not meant literally. For an
+/// Refuses to create a replica with a value that is probably not meant literally. For an
 /// existing replica, returns the problem. Blocks on the disk.
 pub(crate) fn check_literals(settings: &Settings) -> Result<Option<Problem>, ServiceError> {
     let Some(cause) = settings.misread_values() else { return Ok(None) };
     if settings.dir.as_deref().is_some_and(Directory::holds_replica) {
-        let remedy = "correct the setting; give the old secret as `previous_secret`, or move the \
-                      directory to the corrected path while the node is stopped";
+        let remedy = "correct the setting; give the old secret as `previous_secret`. While the node \
+                      is stopped, move its directory to a corrected path, or put a corrected name in \
+                      `names` in replica/node.json";
         return Ok(Some(Problem::warning("misread_setting", cause, remedy).quoting_data()));
     }
 

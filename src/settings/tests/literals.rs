@@ -1,6 +1,7 @@
 //! Values that reach the process without a shell.
 
-use super::{SECRET, message, vars};
+use super::{SECRET, message, vars, write};
+use crate::settings::{Settings, keys};
 
 fn misread(variable: &str, value: &str) -> Option<String> {
     vars(&[(variable, value)]).unwrap().misread_values()
@@ -60,6 +61,40 @@ fn quotes_variables_and_comments_are_not_taken_for_directories() {
     ] {
         assert!(misread("PAXOS_DIR", dir).expect(dir).contains(expected), "{dir}");
     }
+}
+
+#[test]
+fn comment_after_any_variable_is_an_error_or_is_reported() {
+    let values =
+        ["shop", "a:1", "1", "1s", "/srv/shop", "tcp", "cbor", "lan", "json", "info", SECRET];
+    for key in keys::all().filter(|key| key.name != "previous_secret") {
+        let variable = keys::variable_of(key.name);
+        for value in values {
+            let text = match vars(&[(&variable, &format!("{value} # new since May"))]) {
+                Ok(settings) => settings.misread_values().expect(&variable),
+                Err(error) => error.to_string(),
+            };
+            assert!(text.contains("comment") && !text.contains(SECRET), "{variable}: {text}");
+        }
+    }
+    assert!(misread("PAXOS_CLUSTER_NAME", " # none yet").is_some());
+}
+
+#[test]
+fn number_sign_that_is_meant_is_no_comment() {
+    for name in ["shop#blue", "#shop", "shop #2", "C# shop", "shop; blue"] {
+        assert_eq!(misread("PAXOS_CLUSTER_NAME", name), None, "{name}");
+    }
+    let quoted = Settings::from_toml("cluster_name = \"shop #blue\" # a comment").unwrap();
+    assert_eq!(quoted.misread_values(), None);
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = write(dir.path(), "secret #blue", SECRET);
+    assert_eq!(misread("PAXOS_SECRET_FILE", file.to_str().unwrap()), None);
+    assert_eq!(misread("PAXOS_PREVIOUS_SECRET", &format!("{SECRET} # old")), None);
+
+    let commented = vars(&[("PAXOS_HOST_ZONE", "east # for now")]).unwrap();
+    assert_eq!(commented.with_vars([("PAXOS_HOST_ZONE", "east")]).unwrap().misread_values(), None);
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub use self::backups::{
 };
 #[cfg(feature = "sim")]
 pub(crate) use self::control::network::SIMULATED_CARRIER;
+#[cfg(feature = "sim")]
+pub(crate) use self::directory::evidence::START_EMPTY;
 pub use self::directory::state_dir::StateDir;
 pub(crate) use self::directory::stopped::{has_commands, not_found, open_log, slots_after};
 #[cfg(feature = "tables")]

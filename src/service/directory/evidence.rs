@@ -1,7 +1,9 @@
 //! Looks for signs that a directory without a replica is not that of a first start. Blocks on the
 //! disk.
 //!
-//! A file that cannot be read, such as `lost+found`, is no evidence.
+//! A file that cannot be read, such as `lost+found`, is no evidence. The operator overrules all evidence
+//! in one way: by creating the folder [`START_EMPTY`]. Unlike a setting, that cannot stay in force
+//! until the next loss of the disk.
 
 use std::path::{Path, PathBuf};
 
@@ -13,28 +15,59 @@ use crate::equal_states::audit_dir::AuditDir;
 use crate::service::error::ServiceError;
 use crate::service::protocol::addresses::canonical;
 
+/// The folder in a node's directory by which the operator lets it start empty once.
+pub(crate) const START_EMPTY: &str = "start-empty";
 /// How many levels below the directory a replica is looked for: as far as `DIR/shop/node/replica`.
 const DEPTH_MAX: usize = 3;
 /// The most folders of one level that are looked into.
 const FOLDERS_MAX: usize = 1024;
 
+pub(crate) fn is_overruled(dir: &Path) -> bool {
+    fs::is_present(dir.join(START_EMPTY))
+}
+
+/// Deletes the operator's decision, once the directory has a replica.
+pub(crate) fn forget_decision(dir: &Path) {
+    let mark = dir.join(START_EMPTY);
+    if is_overruled(dir)
+        && let Err(error) = fs::remove_dir(&mark).or_else(|_| fs::remove_file(&mark))
+    {
+        tracing::warn!(%error, "cannot delete {}", mark.display());
+    }
+}
+
+/// Says what a node in `dir` has `found`, and how the operator decides about it.
+pub(crate) fn describe(found: &str, remedy: &str, dir: &Path) -> String {
+    let way_out = way_out(dir);
+    format!("{found} holds data of an earlier cluster. To keep that cluster, {remedy}. {way_out}")
+}
+
+fn way_out(dir: &Path) -> String {
+    let mark = dir.join(START_EMPTY);
+    format!(
+        "To start empty instead, create the folder {} as the user that runs the node",
+        mark.display()
+    )
+}
+
 /// Refuses a path that does not lead where the operator meant, before anything is created there.
 pub(super) fn check_path(dir: &Path) -> Result<(), ServiceError> {
-    if Directory::holds_replica(dir) {
+    if Directory::holds_replica(dir) || is_overruled(dir) {
         return Ok(());
     }
-    mounts::check_mounted(dir).map_err(|reason| ServiceError::directory(dir, &reason))?;
+    let refusal =
+        |reason: String| ServiceError::directory(dir, format!("{reason}. {}", way_out(dir)));
+    mounts::check_mounted(dir).map_err(refusal)?;
 
     let text = dir.to_string_lossy();
     let remarks = text.match_indices(['#', ';']).map(|(start, _)| start);
     let mut shortened = remarks.chain([text.len()]).map(|end| text[..end].trim());
     let is_meant = |path: &&str| !path.is_empty() && Directory::holds_replica(Path::new(path));
     let Some(meant) = shortened.find(is_meant) else { return Ok(()) };
-    let reason = format!(
+    Err(refusal(format!(
         "{meant} holds a node's data, and `dir` differs from it only by a comment or white space. \
          Values are taken literally: correct the setting"
-    );
-    Err(ServiceError::directory(dir, &reason))
+    )))
 }
 
 /// Describes data of a cluster in or around `dir`, and how the operator decides about it. The node
@@ -44,21 +77,16 @@ pub(super) fn find(dir: &Path, peers: &[String]) -> Option<String> {
     let audit = AuditDir::of(dir, GroupId::default());
     let (found, remedy) = if let Some(found) = below(dir).or_else(|| above(dir, peers)) {
         let remedy = match found.parent().filter(|_| found.ends_with(REPLICA)) {
-            Some(home) => format!("set `dir` to {}", home.display()),
-            None => format!("move its files to {}", own.display()),
+            Some(home) => format!("set `dir` to {} and restart", home.display()),
+            None => format!("move its files to {} and restart", own.display()),
         };
         (found, remedy)
     } else if fs::is_dir(audit.path()) {
-        (audit.path().parent()?.to_owned(), format!("put {} back", own.display()))
+        (audit.path().parent()?.to_owned(), format!("put {} back and restart", own.display()))
     } else {
         return None;
     };
-
-    let found = found.display();
-    Some(format!(
-        "{found} holds data of an earlier cluster. To keep that cluster, {remedy}. To found an \
-         empty one, run `mv {found} ELSEWHERE`. Then restart that node"
-    ))
+    Some(describe(&found.to_string_lossy(), &remedy, dir))
 }
 
 /// Finds a replica that a copy or a rename has put in the wrong place.

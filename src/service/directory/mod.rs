@@ -21,7 +21,7 @@
 
 pub(super) mod adapter_log;
 pub(super) mod credentials;
-mod evidence;
+pub(super) mod evidence;
 mod held_groups;
 pub(super) mod lineage_store;
 mod marks;

@@ -10,6 +10,7 @@ pub(super) mod admit;
 pub(super) mod bootstrap;
 pub(super) mod contact;
 pub(super) mod decommission;
+pub(super) mod earlier_cluster;
 pub(super) mod forward;
 mod newcomers;
 pub(crate) mod own_name;

@@ -31,7 +31,6 @@ pub(crate) struct Discovery {
     /// When a check first waited for lookups.
     pub(crate) lookups_began: OnceLock<Instant>,
     only_joins: bool,
-    evidence: Option<Box<str>>,
     started: Instant,
     started_at: Millis,
     known: Mutex<Known>,
@@ -49,6 +48,10 @@ pub(crate) struct Known {
     pub(crate) contacts: BTreeSet<String>,
     /// The number of members' calls that wait for a lookup, and may yet become contacts.
     pub(crate) pending_contacts: usize,
+    /// What keeps this empty node from founding a cluster, and how the operator decides about it.
+    pub(crate) evidence: Option<Box<str>>,
+    /// Whether founding waits for a look at the backups, which may yet become evidence.
+    pub(crate) awaits_backups: bool,
     /// The addresses at which members without a link have answered, other than their recorded ones.
     /// Gossip takes them.
     pub(crate) unlinked: BTreeSet<String>,
@@ -75,6 +78,8 @@ impl Discovery {
             resolved_peers: peers.clone(),
             new_address: settings.advertise.as_deref().map(|address| spelling.spell(address)),
             former_address: record.former_address.clone(),
+            evidence: opened.evidence.as_deref().map(Box::from),
+            awaits_backups: settings.backup.url.is_some(),
             ..Known::default()
         };
         Self {
@@ -86,7 +91,6 @@ impl Discovery {
             paths: endpoint.own_paths().iter().map(ToString::to_string).collect(),
             lookups_began: OnceLock::new(),
             only_joins: !settings.founding || settings.observer,
-            evidence: opened.evidence.as_deref().map(Box::from),
             started: Instant::now(),
             started_at: wall_millis(time::system_now()),
             known: Mutex::new(known),
@@ -109,7 +113,7 @@ impl Discovery {
             names: known.names.clone(),
             peers: self.peers.clone(),
             only_joins: self.only_joins,
-            evidence: self.evidence.clone(),
+            evidence: known.evidence.clone(),
             now: self.now(),
             started_at: self.started_at,
             origin: known.origin,

@@ -209,8 +209,8 @@ impl State {
             running.map(|shared| shared.published(|own| own.status.incarnation.bits()));
 
         let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));
-        let only_joins = profile.only_joins || profile.evidence.is_some();
-        let standing = view.map_or_else(|| self.empty_standing(only_joins), Standing::Member);
+        let standing =
+            view.map_or_else(|| self.empty_standing(profile.only_joins), Standing::Member);
         Description {
             process: self.process,
             key: self.key,
@@ -222,13 +222,13 @@ impl State {
     }
 
     fn empty_standing(&self, only_joins: bool) -> Standing {
-        let peers = self.discovery.known().resolved_peers.clone();
-        let founders = peers.iter().map(|peer| canonical(peer)).collect();
-        let is_settled = self.discovery.known().pending_contacts == 0;
+        let known = self.discovery.known();
+        let founders = known.resolved_peers.iter().map(|peer| canonical(peer)).collect();
+        let is_settled = known.pending_contacts == 0 && !known.awaits_backups;
         // Founders of an earlier release know neither `only_joins` nor `evidence`.
-        let has_waited = !only_joins && is_settled && self.opened_at.elapsed() >= FOUNDING_DELAY;
-        let contact = self.discovery.known().contacts.first().cloned();
-        Standing::Empty { founders, has_waited, contact }
+        let may_found = !only_joins && known.evidence.is_none();
+        let has_waited = may_found && is_settled && self.opened_at.elapsed() >= FOUNDING_DELAY;
+        Standing::Empty { founders, has_waited, contact: known.contacts.first().cloned() }
     }
 
     /// Returns this member's view of its cluster, or `None` if it is not a member yet.

@@ -280,7 +280,8 @@ fn j8_node_joins_only_a_cluster_that_fits_its_peers() {
 
 /// **J7** Each record of a name that several nodes share is a peer. Founders have the same names,
 /// number at least `expected_peers`, and all have settings that allow founding.
-/// None has found data of a cluster in or around its directory.
+/// None has found data of a cluster in or around its directory, or among its backups, unless its
+/// operator has overruled that.
 #[test]
 fn j7_founding_needs_equal_names_enough_peers_and_consent() {
     let mut named = Profile::default();

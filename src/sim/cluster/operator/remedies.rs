@@ -9,7 +9,7 @@ use self::Remedy::{
     AbandonOthers, AcceptReplay, ClearAlarm, CorrectBuild, CorrectSettings, Decommission,
     GiveUpLost, JoinChosen, KeepState, ListMembers, MakeSnapshot, Recover, RecoverGroups, Rejoin,
     RejoinIfOthersServe, RemoveMissing, RepeatRecovery, RepeatRestore, ReplaceIfNoneCurrent,
-    Restart, RestartFounders, SkipCommand, StartOver, Supersede, Upgrade,
+    Restart, RestartFounders, SkipCommand, StartEmpty, StartOver, Supersede, Upgrade,
 };
 use crate::sim::cluster::node::REMOVED;
 use crate::sim::cluster::plan::Action;
@@ -23,6 +23,8 @@ pub(super) enum Remedy {
     ListMembers,
     /// Restart the empty nodes that remember a member which is gone.
     RestartFounders,
+    /// Let empty nodes found a cluster beside the backups of an earlier one.
+    StartEmpty,
     Upgrade,
     /// Restart the nodes that lack the correction of a faulty build.
     CorrectBuild,
@@ -171,6 +173,9 @@ pub(super) fn for_waiting(name: &str, text: &str) -> Option<Remedies> {
         | "quorum_lost" | "not_added" => &[],
         "cannot_found" if text.contains("restore the backup again") => {
             &[(CorrectSettings, 2), (StartOver, 10)]
+        }
+        "cannot_found" if text.contains("To start empty") => {
+            &[(CorrectSettings, 2), (RestartFounders, 4), (StartEmpty, 6)]
         }
         "cannot_found" => &[(CorrectSettings, 2), (RestartFounders, 4)],
         "other_settings" => &[(CorrectSettings, 2), (ListMembers, 4)],

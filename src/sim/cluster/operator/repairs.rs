@@ -8,6 +8,7 @@ use paxos_core::ids::{ClusterId, GroupId};
 use super::commands::{Saved, members};
 use super::remedies::{Remedy, awaited_member, host_to_decommission, supersede_command};
 use crate::operations::admin::{ChangeRequest, DecommissionStep, Request};
+use crate::service::START_EMPTY;
 use crate::sim::Rng;
 use crate::sim::cluster::app::Release;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
@@ -79,6 +80,7 @@ impl<'a> Repairs<'a> {
                 self.correct_settings().await
             }
             Remedy::RestartFounders => self.restart_founders(text).await,
+            Remedy::StartEmpty => self.start_empty(),
             Remedy::Upgrade => {
                 site.release.update(|release| release.max(Release::MOVES));
                 self.restart(|node| node.release() != site.release.get()).await
@@ -158,6 +160,15 @@ impl<'a> Repairs<'a> {
         };
         !self.site.wanted().into_iter().any(is_running_contact)
             && self.restart(|other| text.contains(&format!("restart {} ", other.address()))).await
+    }
+
+    fn start_empty(&self) -> bool {
+        let mut nodes = self.site.wanted();
+        nodes.retain(|node| node.health().is_some() && node.cluster().is_none());
+        for node in &nodes {
+            node.machine.disk().make_dirs(format!("{DIR}/{START_EMPTY}"));
+        }
+        !nodes.is_empty()
     }
 
     async fn ask_each_group(&self, node: &Node, request: Request) -> bool {

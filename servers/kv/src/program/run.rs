@@ -99,6 +99,11 @@ impl Backend for ServiceBackend {
         replica::execute(node, client, command).await
     }
 
+    async fn is_held_below(&self, level: u32) -> bool {
+        let Some(node) = self.node.node() else { return false };
+        replica::is_held_below(node, level).await
+    }
+
     async fn read(&self, query: Query) -> Result<Executed<Read>, Failure> {
         let client = self.node.client().await.map_err(failure)?;
         client.read(self.consistency, query).await.map_err(failure)

@@ -279,6 +279,10 @@ impl Backend for NodeBackend {
         execute(&self.node, &self.client, command).await
     }
 
+    async fn is_held_below(&self, level: u32) -> bool {
+        is_held_below(&self.node, level).await
+    }
+
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
         let asked = self.client.read(self.consistency, query);
         async { asked.await.map_err(failure) }
@@ -303,22 +307,15 @@ impl Backend for NodeBackend {
     }
 }
 
-/// Replicates a command, after raising the log to level 1 if the command needs that.
+/// Replicates a command, after raising the log's level if the command needs that.
 ///
 /// The level is never raised earlier, because a cluster cannot return to an older release afterwards.
-/// Level 2 is left to the operator: the previous release accepts the scripts that need it, so a
-/// client that sends one has not given up the way back.
 pub(crate) async fn execute(
     node: &Node<Machine>,
     client: &Client<Machine>,
     command: Command,
 ) -> Result<Executed<Op>, Failure> {
     if command.level() > 0 && command.level() > client.level().machine {
-        if command.level() > 1 {
-            let why = "a script that calls KEYS and writes needs level 2: upgrade every replica, \
-                       and then run `paxosctl raise`";
-            return Err(Failure::Fault(why.into()));
-        }
         Box::pin(raise(node, command.level())).await?;
     }
 
@@ -328,6 +325,13 @@ pub(crate) async fn execute(
         }
         (error, _) => failure(error),
     })
+}
+
+/// Raises the level if it can. Returns whether a replica has announced that it cannot follow.
+pub(crate) async fn is_held_below(node: &Node<Machine>, level: u32) -> bool {
+    node.client().level().machine < level
+        && matches!(Box::pin(node.raise_level(level)).await, Err(RaiseError::Members(members))
+            if members.iter().any(|(_, announced)| announced.is_some()))
 }
 
 /// Raises the level. A replica that has just started may first have to hear from the others.

@@ -30,6 +30,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         command: Command,
     ) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send;
 
+    /// Returns whether a replica of an earlier release keeps the log below `level`. Otherwise it may
+    /// raise the level.
+    fn is_held_below(&self, _level: u32) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
+
     /// Executes read-only operations. Unless `--reads` allows stale reads, they see every write
     /// acknowledged before the call.
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;

@@ -25,7 +25,7 @@ use crate::server::gateway::{Gateway, new_ticket, passing_keys};
 use crate::store::Store;
 use crate::store::claims::Turn;
 use crate::store::keyspace::{Entry, Listing};
-use crate::store::op::{Moment, Op, Outcome, Query, Read, Refusal, Watched, Write};
+use crate::store::op::{HOLD_ALL_LEVEL, Moment, Op, Outcome, Query, Read, Refusal, Watched, Write};
 
 /// The memory that a loaded key takes besides its name and value.
 const KEY_OVERHEAD_BYTES: usize = 128;
@@ -244,7 +244,9 @@ impl<B: Backend> Workspace for Scratch<B> {
 
     async fn commit(self, watch: Option<&Watched>) -> Result<Verdict, Failure> {
         let effects = self.effects();
-        if self.listing.is_some() && !effects.is_empty() && !self.holds_all {
+        let needs_all = self.listing.is_some() && !effects.is_empty() && !self.holds_all;
+        // A refusal would stop such scripts for a whole rollout, while the old replicas run them unchecked.
+        if needs_all && !self.gateway.backend.is_held_below(HOLD_ALL_LEVEL).await {
             if self.is_held {
                 self.finish(Vec::new(), &[]).await.map_err(Failure::before_writing)?;
             }

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::store::claims::Turn;
 use crate::store::keyspace::{Entry, Listing};
 
+/// The level at which a script can hold all keys.
+pub(crate) const HOLD_ALL_LEVEL: u32 = 2;
+
 /// A command in the replicated log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
@@ -41,7 +44,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::Many(_) => 0,
-            Self::Guarded { turn: Turn::HoldAll(_) | Turn::WriteAll(_), .. } => 2,
+            Self::Guarded { turn: Turn::HoldAll(_) | Turn::WriteAll(_), .. } => HOLD_ALL_LEVEL,
             Self::Guarded { .. } | Self::Tick(_) => 1,
         }
     }

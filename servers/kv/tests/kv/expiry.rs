@@ -75,7 +75,7 @@ fn a_claim_of_all_keys_keeps_writers_out_and_its_commit_fails_once_one_got_in() 
 }
 
 #[test]
-fn a_script_that_lists_keys_and_writes_does_not_raise_the_level_by_itself() {
+fn a_script_that_lists_keys_and_writes_raises_the_level_that_it_needs() {
     const SWEEP: [&str; 3] = ["EVAL", "return redis.call('del', redis.call('keys', '*')[1])", "0"];
 
     let cluster = Cluster::served(1);
@@ -83,9 +83,8 @@ fn a_script_that_lists_keys_and_writes_does_not_raise_the_level_by_itself() {
     wait_for("a write", || (client.say("SET a x").ok()? == Answer::ok()).then_some(()));
     let count = client.call(&["EVAL", "return #redis.call('keys', '*')", "0"]).unwrap();
     assert_eq!(count, Answer::Integer(1));
-    let refusal = format!("{:?}", client.call(&SWEEP).unwrap());
-    assert!(refusal.contains("paxosctl raise"), "{refusal}");
-    assert_eq!(client.say("GET a").unwrap(), Answer::bulk("x"));
+    assert_eq!(client.call(&SWEEP).unwrap(), Answer::Integer(1));
+    assert_eq!(client.say("EXISTS a").unwrap(), Answer::Integer(0));
 }
 
 #[test]

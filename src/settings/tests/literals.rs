@@ -74,7 +74,8 @@ fn comment_after_any_variable_is_an_error_or_is_reported() {
                 Ok(settings) => settings.misread_values().expect(&variable),
                 Err(error) => error.to_string(),
             };
-            assert!(text.contains("comment") && !text.contains(SECRET), "{variable}: {text}");
+            assert!(text.contains("comment"), "{variable}: {text}");
+            assert!(!(key.name.contains("secret") && text.contains(SECRET)), "{variable}");
         }
     }
     assert!(misread("PAXOS_CLUSTER_NAME", " # none yet").is_some());

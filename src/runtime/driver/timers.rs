@@ -70,7 +70,7 @@ impl Driver {
         }
         self.env.options.request_timeout = request_timeout;
         self.env.shared.set_request_timeout(request_timeout);
-        self.requests.fit_queue(&self.timing);
+        self.requests.fit_queue(&self.env, &self.timing);
 
         self.check_own_fitness(now);
         Changes::hold_promotions(deps!(self, membership, now), now);

@@ -13,6 +13,7 @@ use core::time::Duration;
 
 use paxos_core::ids::Time;
 
+use crate::runtime::pipeline::batch_cost::BatchCost;
 use crate::runtime::pipeline::variants::{self, Counts, Variant};
 use crate::types::metrics::apply_time::{OwnWork, Work};
 
@@ -26,6 +27,11 @@ const GROWTH: u32 = 4;
 const LONG_ROUND_GROWTH: u32 = 16;
 /// A round, or a node's work in it, is quick if it takes less.
 const QUICK: u64 = nanos(Duration::from_millis(100));
+/// The work that a node keeps in the log. Every call at every node waits for it, so the rest of a slow
+/// job waits in the queue.
+const WORK_IN_LOG: u64 = nanos(Duration::from_millis(200));
+/// That work grows by so many times the cost of a batch, which then takes at most an eighth of the time.
+const WORK_PER_BATCH_COST: u64 = 8;
 /// A window that is not used ends after one to two periods, each of at least this and a round.
 const PERIOD: Duration = Duration::from_millis(250);
 /// After a pause of this and a commit, the next commands may be another job's. Callers that only wait
@@ -63,8 +69,12 @@ pub(super) struct CommandWindow {
     own: Work,
     pub(super) delay: u64,
     pace: u64,
-    /// The state machine's time for each batch of that round.
+    /// The state machine's time for each batch of that round, and for each command.
     batch_time: Option<u64>,
+    command_time: u64,
+    pub(super) batch_cost: BatchCost,
+    /// The most time that the commands in flight may take the state machine, if that is below `delay_max`.
+    work_max: Option<u64>,
     /// The largest windows that were earned in the previous period and in the current one.
     earned: [Counts; 2],
     period_began: Time,
@@ -101,8 +111,13 @@ impl CommandWindow {
     #[inline]
     pub(super) fn has_time(&self, in_flight: u64, in_batch: u64, time_left: u64) -> bool {
         let commands = in_flight.max(in_batch << u32::from(self.is_split));
+        let is_little = |max| commands.saturating_mul(self.command_time) <= max;
+        // However slow one command is, the next must be committed before it ends.
+        let is_needed = self.is_split && in_flight == 1;
+
         // Delays vary, so a third of the time is kept in reserve.
         commands.saturating_mul(self.pace) <= self.delay_max.min(time_left / 3 * 2)
+            && (self.work_max.is_none_or(is_little) || is_needed)
     }
 
     /// Adapts to a round that has ended. It had this many `commands` in flight.
@@ -118,8 +133,12 @@ impl CommandWindow {
         self.delay = delay;
         let batch_time = own.nanos / own.batches.max(1);
         self.batch_time = Some(batch_time);
+        self.command_time = own.nanos / own.commands.max(1);
+        let round_max = self.round_max(own);
+        let is_current = self.batch_cost.is_current(self.work.ended);
+        self.work_max = (is_current && round_max < self.delay_max).then_some(round_max);
         // Splitting small batches would only slow their growth.
-        self.is_split = self.latency > self.delay_max / 64 && batch_time > self.delay_max / 4;
+        self.is_split = self.latency > round_max / 64 && batch_time > round_max / 4;
 
         // Fewer commands would shorten neither a commit, nor the wait behind other nodes' slow ones.
         let own_max = own.nanos.saturating_mul((self.delay_max / QUICK).max(1));
@@ -142,6 +161,16 @@ impl CommandWindow {
             }
         }
         self.earn(round, commands, growth);
+    }
+
+    /// Returns the work that keeps the state machine at nearly its full rate, at most `delay_max`.
+    fn round_max(&mut self, own: Work) -> u64 {
+        let Some(batch_cost) = self.batch_cost.observe(own, self.work.ended) else {
+            return self.delay_max;
+        };
+        let work = WORK_IN_LOG.saturating_add(batch_cost.saturating_mul(WORK_PER_BATCH_COST));
+        // The state machine must not run out of work during a commit.
+        work.max(self.latency * 4).min(self.delay_max)
     }
 
     fn earn(&mut self, round: &Round, total: u64, growth: u32) {

@@ -164,6 +164,11 @@ impl Drain {
         self.window.set_timeout(request_timeout, latency / 2);
     }
 
+    /// Says whether the library applies the commands one by one, as those of an `App` or of tables.
+    pub(crate) fn set_applies_singly(&mut self, applies_singly: bool) {
+        self.window.batch_cost.is_free = applies_singly;
+    }
+
     /// Ends a round of batches. Nothing tells a group when the others have made room, so it polls.
     #[inline]
     pub(crate) fn leave_link(&mut self, now: Time) {

@@ -1,6 +1,7 @@
 //! Queues, limits and bookkeeping for client requests between admission and reply. Does no I/O.
 
 pub(crate) mod admission;
+mod batch_cost;
 pub(crate) mod bottleneck;
 mod command_window;
 mod delay_limit;

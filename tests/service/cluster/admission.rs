@@ -17,8 +17,8 @@ use crate::support::chores::{Chore, Chores, default_cluster, start_chore_tables,
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// The log holds about a third of the timeout's work, for which a read at another node waits.
-const READ_MAX: Duration = Duration::from_millis(2500);
+/// A read at another node waits for about 200 ms of work from each node that takes writes.
+const READ_MAX: Duration = Duration::from_millis(1500);
 const BUSY: ClientError = ClientError::Rejected(Rejection::Busy);
 
 /// Starts `count` commands at once, and returns the numbers of successes and of refusals.

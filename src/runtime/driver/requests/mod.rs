@@ -135,7 +135,8 @@ impl Requests {
         self.queue.set_open_timeout(election_timeout);
     }
 
-    pub(super) fn fit_queue(&mut self, timing: &Timing) {
+    pub(super) fn fit_queue(&mut self, env: &Env, timing: &Timing) {
+        self.queue.drain.set_applies_singly(env.audit_subject().is_some());
         // A stretched timeout would allow a longer queue, which lengthens the round trip in turn.
         self.queue.drain.set_timeout(timing.configured_request_timeout(), timing.latency());
     }

@@ -15,6 +15,8 @@ struct Speeds {
     nodes: usize,
     latency: Duration,
     per_batch: Duration,
+    /// Whether the node knows that a batch costs nothing.
+    applies_singly: bool,
     command_bytes: u64,
     bytes_per_second: u64,
 }
@@ -23,6 +25,7 @@ const FAST: Speeds = Speeds {
     nodes: 1,
     latency: MILLI,
     per_batch: Duration::ZERO,
+    applies_singly: false,
     command_bytes: 50,
     bytes_per_second: 1 << 30,
 };
@@ -77,6 +80,7 @@ impl Model {
         let node = |_| {
             let mut drain = Drain::new();
             drain.set_timeout(TIMEOUT, speeds.latency * 2);
+            drain.set_applies_singly(speeds.applies_singly);
             Node {
                 drain,
                 queue: VecDeque::new(),
@@ -230,6 +234,28 @@ impl Model {
         self.take_counts()
     }
 
+    /// Keeps so many commands waiting at node 0. Returns the median time for which a read would wait.
+    fn job(
+        &mut self,
+        seconds: u64,
+        callers: usize,
+        mut cost: impl FnMut() -> Duration,
+    ) -> Duration {
+        let mut waits = Vec::new();
+        for _ in 0..seconds * 1000 {
+            let sent = self.log[self.applied..].iter().map(|entry| entry.calls.len());
+            for _ in sent.sum::<usize>() + self.nodes[0].queue.len()..callers {
+                self.offer(0, cost());
+            }
+            self.tick();
+            let last = self.log[..self.committed].last();
+            waits.push(last.map_or_default(|entry| entry.applied_at.since(self.now)));
+        }
+
+        waits.sort();
+        waits[waits.len() / 2]
+    }
+
     /// Returns what has ended at all nodes since the last call.
     fn take_counts(&mut self) -> Counts {
         let backlog_max = core::mem::take(&mut self.backlog_max);
@@ -249,7 +275,9 @@ impl Model {
 }
 
 fn draw_speeds(rng: &mut Rng) -> Speeds {
-    Speeds { nodes: rng.pick(&[1, 3]), latency: MILLI * rng.pick(&[1, 5, 20, 100]), ..FAST }
+    let nodes = rng.pick(&[1, 3]);
+    let latency = MILLI * rng.pick(&[1, 5, 20, 100]);
+    Speeds { nodes, latency, applies_singly: rng.permille(500), ..FAST }
 }
 
 /// **F7** A node refuses a command as `Busy` only if its deadline has passed in the queue, or
@@ -444,6 +472,72 @@ fn slow_job_costs_no_cheap_command_at_any_node() {
             assert_eq!((cheap.refused, cheap.timed_out), (0, 0), "{story}");
             assert!(model.busy >= Duration::from_secs(17), "{story}");
         }
+    }
+}
+
+#[test]
+fn job_waits_in_its_node_and_keeps_the_state_machine_busy() {
+    for applies_singly in [true, false] {
+        // The least and the most that a command takes, and the job's callers.
+        for (least, most, callers) in [(1, 1, 2000), (20, 20, 70), (10, 30, 70), (50, 50, 40)] {
+            for (latency, timeout) in [(1, 5), (1, 30), (20, 5), (100, 5)] {
+                let rng = &mut Rng::new(0, 0);
+                let latency = MILLI * latency;
+                let mut model = Model::new(Speeds { latency, applies_singly, ..FAST });
+                model.nodes[0].drain.set_timeout(1000 * MILLI * timeout, latency * 2);
+                let wait =
+                    model.job(12, callers, || Duration::from_millis(rng.within(least, most)));
+
+                let story =
+                    format!("{most} ms, {:?}: {wait:?}, busy {:?}", model.speeds, model.busy);
+                assert!(wait < 400 * MILLI && model.busy >= 10_800 * MILLI, "{story}");
+            }
+        }
+    }
+}
+
+#[test]
+fn job_on_a_machine_that_pays_for_each_batch_keeps_its_rate() {
+    for (per_batch, micros, callers) in
+        [(5, 2000, 500), (30, 0, 500), (30, 1000, 1000), (60, 5000, 200), (100, 20_000, 70)]
+    {
+        let cost = Duration::from_micros(micros);
+        let mut model = Model::new(Speeds { per_batch: MILLI * per_batch, ..FAST });
+        model.job(2, callers, || cost);
+        model.take_counts();
+        model.job(15, callers, || cost);
+
+        // No batch could be longer than one of all callers.
+        let round = MILLI * (per_batch + 1) + cost * callers as u32;
+        let most = 15_000_000 * callers as u128 / round.as_micros();
+        let done = u128::from(model.take_counts().acknowledged);
+        assert!(done >= most * 85 / 100, "{per_batch} ms, {cost:?}: {done} of {most}");
+    }
+}
+
+/// Half of the commands change nothing, and a batch of only those is not committed.
+#[test]
+fn machine_whose_commits_vary_or_are_skipped_is_refused_nothing() {
+    for seed in 0..SEEDS {
+        let rng = &mut Rng::new(seed, 0);
+        let millis = rng.pick(&[50, 100, 200, 400]);
+        let mut model = Model::new(FAST);
+        let seconds = rng.pick(&[0, 3]);
+        model.load(rng, seconds, 45, |_| 20 * MILLI);
+        model.rest(rng.pick(&[0, 2]));
+        model.take_counts();
+
+        for tick in 0..10_000 {
+            let commit = Duration::from_millis(rng.within(millis / 2, millis * 3 / 2));
+            let changes = (0..model.nodes[0].queue.len().clamp(1, 9)).any(|_| rng.permille(500));
+            model.speeds.per_batch = commit * u32::from(changes);
+            if tick % 10 == 0 {
+                model.offer(0, Duration::ZERO);
+            }
+            model.tick();
+        }
+        let counts = model.burst(0, Duration::ZERO);
+        assert_eq!((counts.refused, counts.timed_out), (0, 0), "seed {seed}, {millis} ms");
     }
 }
 

@@ -13,7 +13,7 @@ use scratch_space::Scratch;
 use tokio::time::{Instant, sleep};
 
 use crate::support::counters::Counter;
-use crate::support::hosts::create;
+use crate::support::hosts::create_empty;
 
 /// Starts three hosts with a main group, and the groups from 1 to `groups`. Each counter is at 1.
 async fn start(cluster: &TestCluster, groups: u64) -> Vec<HostService> {
@@ -23,7 +23,11 @@ async fn start(cluster: &TestCluster, groups: u64) -> Vec<HostService> {
         Ok(Service::clone(&node))
     };
     let hosts: Vec<_> = cluster.start_with(open).await.unwrap().iter().map(Service::host).collect();
-    create(&hosts[0], 1..=groups, "counter").await;
+    let create = async |group| {
+        create_empty(&hosts[0], group, "counter").await;
+        hosts[0].group::<Counter>(group).await.unwrap().execute(1).await.unwrap();
+    };
+    join_all((1..=groups).map(GroupId::new).map(create)).await;
     hosts
 }
 

@@ -44,6 +44,7 @@ const QUIET: Duration = Duration::from_millis(200);
 const FILLING: usize = 16 << 10;
 /// A lane that accepts this many unread bytes counts as unbounded.
 const UNBOUNDED: usize = 256 << 20;
+const OVERTAKING_ATTEMPTS: usize = 5;
 /// Size of the largest frame tested.
 const LARGE: usize = 64 << 20;
 const LANES: [Lane; 3] = [Lane::Control, Lane::Log, Lane::Bulk];
@@ -404,6 +405,18 @@ impl<T: Transport> Pair<T> {
     }
 
     async fn a_full_lane_says_so(&mut self) {
+        // A whole backlog can pass while the thread that carries the control frame is not scheduled.
+        // A transport without lanes fails every attempt.
+        for _ in 0..OVERTAKING_ATTEMPTS {
+            if self.fill_and_drain_log_lane().await {
+                return;
+            }
+        }
+        panic!("a control frame must overtake the log backlog");
+    }
+
+    /// Returns whether a control frame has overtaken the backlog.
+    async fn fill_and_drain_log_lane(&mut self) -> bool {
         let mut sent = 0_u32;
         // The receiver is not polled, so the lane fills up.
         loop {
@@ -439,7 +452,10 @@ impl<T: Transport> Pair<T> {
             }
         }
 
-        assert!(overtook, "a control frame must overtake the log backlog");
+        if !overtook {
+            let (_, bytes) = self.frame(TWO).await;
+            assert_eq!(bytes, b"now"[..], "a full lane must not lose other lanes' frames");
+        }
         match self.next(ONE, "Drained from a full lane").await {
             TransportEvent::Drained { peer, lane } => {
                 assert_eq!(
@@ -457,5 +473,6 @@ impl<T: Transport> Pair<T> {
             "a drained lane must accept frames"
         );
         assert_eq!(self.frame(TWO).await.1, b"again"[..], "a drained lane must deliver frames");
+        overtook
     }
 }

@@ -421,6 +421,9 @@ impl<M: StateMachine> Ledger<M> {
             if let Some(wrong) = &state.wrong {
                 return Err(format!("after the last step, {wrong}"));
             }
+
+            let kept = state.invariants.iter().try_for_each(|check| check(&state.reference));
+            kept.map_err(|why| format!("after the last step, a timer breaks an invariant: {why}"))?;
         }
         Ok(())
     }

@@ -36,7 +36,9 @@ impl View {
         let schema = Arc::new(Schema { is_under_test: true, ..Schema::of::<A>(&[])? });
         check_rows(&schema, &old, &Fingerprints::new())?;
         History::check(&schema, &old)?;
-        Transaction::of_rows(&schema, &old)
+        let mut tx = Transaction::of_rows(&schema, &old)?;
+        tx.view.level = self.level;
+        Ok(tx)
     }
 
     /// Shows these rows to an earlier release, which ignores the tables and fields that it lacks.

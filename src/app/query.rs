@@ -50,8 +50,8 @@ pub(super) enum Unmatched {
     Unreadable(#[from] CodecError),
     #[error(
         "it serves no query named `{sent:.100}`, only {served}. Pass the type to `serve_queries` or \
-         `Kinds::queries` on every node. If it is the client's own declaration of a served query, \
-         give it that name with `#[serde(rename = \"{like}\")]`{detail}"
+         `Kinds::queries` on every node. Only if it is the client's name for one of those, \
+         give it that one's name, as in `#[serde(rename = \"{like}\")]`{detail}"
     )]
     Unknown { sent: String, served: String, like: &'static str, detail: String },
     #[error(

@@ -34,7 +34,7 @@ pub(crate) async fn watch(state: &State, settings: &Settings) -> ! {
     if !has_evidence()
         && let Some(url) = find_backup(state, settings).await
     {
-        let remedy = "start its nodes, or restore this backup with `paxosctl restore`";
+        let remedy = "start its nodes, or stop this one and give that backup to `paxosctl restore`";
         state.discovery.known().evidence = Some(evidence::describe(&url, remedy, &dir).into());
     }
     state.discovery.known().awaits_backups = false;

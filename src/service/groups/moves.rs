@@ -95,6 +95,8 @@ impl Groups {
 
     fn next_step(&self, group: GroupId, node: &Shared) -> Option<(Arc<Membership>, Step)> {
         let membership = settled(node).filter(|_| leads(node))?;
+        let is_alone = node.level_hold.is_set() && membership.voters().len() == 1;
+        let unreachable = is_alone.then(|| self.unreachable_hosts());
         let catalog = self.catalog();
         let entry = catalog.entry(group).ok()?;
         let step = match membership.epoch().cmp(&entry.membership.epoch()) {
@@ -104,6 +106,12 @@ impl Groups {
                 // A founder that is removed could not raise the group to its first level.
                 if node.level_hold.is_set() {
                     target.extend(entry.voters());
+                }
+                // Commands wait for a second voter, so a dead joiner must not keep a live one out.
+                if let Some(unreachable) = unreachable
+                    && target.iter().filter(|host| !unreachable.contains(host)).count() > 1
+                {
+                    target.retain(|host| !unreachable.contains(host));
                 }
                 let change = next_change(&entry.membership, &target)?;
                 Step::Change(entry.with_replica_ids(change)?)

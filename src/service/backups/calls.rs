@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use paxos_core::ids::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{Backups, images, leaders, lost_groups, text};
 use crate::runtime::mailbox::cuts::LogEnd;
@@ -54,6 +55,8 @@ pub(super) enum Call {
     Renew { cut: u64 },
     /// Ends the holds, and drops the states.
     End { cut: u64 },
+    /// Makes the host create no group for this long. Zero ends an earlier pause.
+    PauseCreations(Duration),
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -73,7 +76,9 @@ pub(super) async fn ask_if_known(
 ) -> Result<Option<Bytes>, String> {
     let limit = match call {
         Call::Open { .. } | Call::OpenKept { .. } | Call::Recover(_) => COPY_TIMEOUT,
-        Call::Hold { .. } | Call::Renew { .. } | Call::End { .. } => groups.hosts.request_timeout(),
+        Call::Hold { .. } | Call::Renew { .. } | Call::End { .. } | Call::PauseCreations(_) => {
+            groups.hosts.request_timeout()
+        }
         Call::Read { .. }
         | Call::Probe(_)
         | Call::Damaged
@@ -124,6 +129,11 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         }
         Ok(Call::End { cut }) => {
             backups.cuts.end(cut);
+            Ok(Bytes::new())
+        }
+        Ok(Call::PauseCreations(limit)) => {
+            let limit = limit.min(groups.hosts.request_timeout() / 2);
+            groups.creations_paused.send_replace(Instant::now() + limit);
             Ok(Bytes::new())
         }
         Ok(Call::Read { image }) => backups.open_images.read(image).await,

@@ -24,6 +24,9 @@ const HOLD_LIMIT: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Lets the requests that an attempt has held get through before the next.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
+/// A new group has no leader at first, so with steady creations no attempt would succeed. They then pause
+/// for at most this long, in which the newest groups elect their leaders.
+const CREATION_PAUSE: Duration = Duration::from_secs(2);
 
 /// What the catalog and group 0 say at one time.
 pub(super) struct Listing {
@@ -64,7 +67,7 @@ pub(super) enum Found {
 
 pub(super) async fn find(groups: &Arc<Groups>) -> Result<Found, String> {
     let began = Instant::now();
-    let mut search = Search { groups, limit: HOLD_LIMIT };
+    let mut search = Search { groups, limit: HOLD_LIMIT, ids: None, paused_at: None };
     loop {
         match search.attempt().await {
             Err(cause) if began.elapsed() < PATIENCE => {
@@ -72,6 +75,9 @@ pub(super) async fn find(groups: &Arc<Groups>) -> Result<Found, String> {
                 sleep(ATTEMPT_PAUSE).await;
             }
             found => {
+                if search.paused_at.is_some() {
+                    search.pause_creations(Duration::ZERO).await;
+                }
                 return found
                     .map_err(|cause| format!("cannot take all groups at one instant: {cause}"));
             }
@@ -83,6 +89,9 @@ struct Search<'a> {
     groups: &'a Arc<Groups>,
     /// The limit of the next hold.
     limit: Duration,
+    /// The number of groups that had ever been created at the last attempt.
+    ids: Option<usize>,
+    paused_at: Option<Instant>,
 }
 
 fn leaderless(group: GroupId) -> String {
@@ -94,6 +103,14 @@ impl Search<'_> {
         let listing = Listing::current(self.groups).await?;
         if listing.specs.is_empty() {
             return Ok(Found::NoGroups);
+        }
+
+        let ids = listing.specs.len() + listing.retired.len();
+        let has_grown = self.ids.replace(ids).is_some_and(|before| before < ids);
+        // Creations get as long between the pauses, in case another cause spoils the attempts.
+        if has_grown && self.paused_at.is_none_or(|at| at.elapsed() >= CREATION_PAUSE * 2) {
+            self.paused_at = Some(Instant::now());
+            self.pause_creations(CREATION_PAUSE).await;
         }
 
         // Nothing is held for an attempt that is bound to fail.
@@ -110,6 +127,13 @@ impl Search<'_> {
             return Err(cause);
         }
         Ok(Found::Cut(cut))
+    }
+
+    /// A host that misses this only makes further attempts fail.
+    async fn pause_creations(&self, limit: Duration) {
+        let hosts: Vec<_> = self.groups.hosts.membership().members().map(|host| host.id).collect();
+        let pause = |host| timeout(HOLD_LIMIT, ask(self.groups, host, Call::PauseCreations(limit)));
+        join_all(hosts.into_iter().map(pause)).await;
     }
 
     /// Returns each group's newest leader with its round, and a host that does not know the question.

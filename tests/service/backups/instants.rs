@@ -105,6 +105,31 @@ fn backup_has_every_write_that_preceded_one_of_its_own() {
 }
 
 #[test]
+fn backup_succeeds_while_groups_are_created_all_the_time() {
+    simulate(async {
+        let cluster = TestCluster::with_settings(3, paxos::Settings::default()).unwrap();
+        let scratch = Scratch::new();
+        let hosts = start(&cluster, 1).await;
+
+        let creating = async {
+            for group in (2..u64::MAX).map(GroupId::new) {
+                hosts[1].create(group, "counter").await.unwrap();
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let backup = async {
+            sleep(Duration::from_millis(300)).await;
+            back_up(&hosts[0], scratch.path()).await.unwrap()
+        };
+        tokio::select! {
+            biased;
+            backup = backup => assert_eq!(count_in(&backup, 1), 1),
+            () = creating => {}
+        }
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn backup_of_busy_groups_fails_no_write_and_delays_none_for_long() {
     const GROUPS: u64 = 300;

@@ -26,15 +26,15 @@ pub(super) struct BatchCost {
     pub(super) is_free: bool,
     /// The round with which the next of another length is compared.
     compared: Option<Sample>,
-    /// The cost, and when two rounds showed it.
-    found: Option<(u64, Time)>,
+    /// What the last comparisons showed. One alone may be a quick commit beside a slow one.
+    costs: [Option<u64>; 2],
+    compared_at: Time,
 }
 
 impl BatchCost {
     /// Records a round, and returns the cost in nanoseconds that was last found.
     pub(super) fn observe(&mut self, work: Work, now: Time) -> Option<u64> {
         if self.is_free {
-            self.found = Some((0, now));
             return Some(0);
         }
 
@@ -45,14 +45,16 @@ impl BatchCost {
         // A smaller difference would magnify the noise in the times.
         if long.len * 2 >= short.len * 3 {
             self.compared = Some(new);
-            self.found = time_without_commands(short, long).map(|cost| (cost, now));
+            self.compared_at = now;
+            self.costs.rotate_left(1);
+            self.costs[0] = time_without_commands(short, long);
         }
-        self.found.map(|(cost, _)| cost)
+        self.costs.into_iter().try_fold(0, |most, cost| Some(cost?.max(most)))
     }
 
     /// Returns whether that cost is recent enough to shorten batches.
     pub(super) fn is_current(&self, now: Time) -> bool {
-        self.found.is_some_and(|(_, at)| now.since(at) < LIFETIME)
+        self.is_free || now.since(self.compared_at) < LIFETIME
     }
 }
 

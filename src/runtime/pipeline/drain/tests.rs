@@ -490,7 +490,9 @@ fn job_waits_in_its_node_and_keeps_the_state_machine_busy() {
 
                 let story =
                     format!("{most} ms, {:?}: {wait:?}, busy {:?}", model.speeds, model.busy);
-                assert!(wait < 400 * MILLI && model.busy >= 10_800 * MILLI, "{story}");
+                // Any other machine gets longer batches now and then, which show their cost.
+                let wait_max = MILLI * if applies_singly { 400 } else { 600 };
+                assert!(wait < wait_max && model.busy >= 10_800 * MILLI, "{story}");
             }
         }
     }
@@ -513,6 +515,26 @@ fn job_on_a_machine_that_pays_for_each_batch_keeps_its_rate() {
         let done = u128::from(model.take_counts().acknowledged);
         assert!(done >= most * 85 / 100, "{per_batch} ms, {cost:?}: {done} of {most}");
     }
+}
+
+#[test]
+fn machine_whose_commits_vary_keeps_its_batches_long() {
+    let mut commands = 0;
+    let mut batches = 0;
+    for seed in 0..SEEDS {
+        let rng = &mut Rng::new(seed, 0);
+        let mut model = Model::new(FAST);
+        for _ in 0..6000 {
+            model.speeds.per_batch = Duration::from_millis(rng.within(75, 425));
+            let sent = model.log[model.applied..].iter().map(|entry| entry.calls.len());
+            let waiting = sent.sum::<usize>() + model.nodes[0].queue.len();
+            (waiting..1024).for_each(|_| model.offer(0, Duration::ZERO));
+            model.tick();
+        }
+        commands += model.take_counts().acknowledged;
+        batches += model.applied as u64;
+    }
+    assert!(commands / batches >= 750, "{commands} commands in {batches} batches");
 }
 
 /// Half of the commands change nothing, and a batch of only those is not committed.

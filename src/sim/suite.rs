@@ -128,7 +128,12 @@ pub async fn half_open<T: Transport>(
     silence(true);
 
     let silent = pair.ends[TWO].take();
-    let event = pair.next(ONE, "the end of a silent link").await;
+    let begin = Instant::now();
+    let mut event = pair.next(ONE, "the end of a silent link").await;
+    // If both ends dialled, the silence may also have cut off the handshake of a second connection.
+    while matches!(event, TransportEvent::Refused { .. }) && begin.elapsed() < PATIENCE {
+        event = pair.next(ONE, "the end of a silent link").await;
+    }
     assert!(matches!(event, TransportEvent::Down { .. }), "a silent link must go down: {event:?}");
     pair.ends[TWO] = silent;
     silence(false);

@@ -50,13 +50,15 @@ pub(crate) enum Layer {
     HostUnit,
     /// Nodes in one process.
     Host,
+    /// The tests of the service and of tables.
+    Service,
     /// The tests of the QUIC transport.
     Quic,
     /// The simulation of the sharded store.
     Store,
 }
 
-const ALL: [Layer; 23] = [
+const ALL: [Layer; 24] = [
     Layer::Compile,
     Layer::Rules,
     Layer::Properties,
@@ -78,6 +80,7 @@ const ALL: [Layer; 23] = [
     Layer::Log,
     Layer::HostUnit,
     Layer::Host,
+    Layer::Service,
     Layer::Quic,
     Layer::Store,
 ];
@@ -106,6 +109,7 @@ impl fmt::Display for Layer {
             Self::Log => "log",
             Self::HostUnit => "host-unit",
             Self::Host => "host",
+            Self::Service => "service",
             Self::Quic => "quic",
             Self::Store => "store",
         })
@@ -165,6 +169,8 @@ const MANY: u64 = 10;
 
 /// The state limit per model part, which takes a few seconds.
 const STATES_MAX: u64 = 400_000;
+
+const QUIC_TARGETS: &[&str] = &["--lib", "--test=quic", "--test=tcp", "--test=tcp_plain"];
 
 /// Name prefixes of the simulator tests, which read their seed count from `SEEDS`.
 const SEEDS_OF_CORE: &str = "random::";
@@ -273,12 +279,13 @@ impl Layer {
             Self::SeedsLog => {
                 Tests { only: &[SEEDS_OF_LOG], seeded: &SEEDED_OF_LOG, seeds, ..of(log, it) }
             }
-            Self::ModelRestores => of("paxos-model-restores", &["--bins"]),
-            Self::ModelAudits => of("audit-model", &["--bins"]),
-            Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, &["--tests"]) },
+            Self::ModelRestores => of("paxos-model-restores", &["--bin", "model-restores"]),
+            Self::ModelAudits => of("audit-model", &["--bin", "audit-model"]),
+            Self::Log => Tests { skipped: &[&[SEEDS_OF_LOG]], ..of(log, both) },
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
-            Self::Quic => of("paxos-transport-quic", &["--tests"]),
+            Self::Service => of("paxosctl", &["--test", "service"]),
+            Self::Quic => of("paxos-transport-quic", QUIC_TARGETS),
             Self::Store => {
                 Tests { seeds: STORE_SEEDS, ..of("shard-store", &["--test", "simulation"]) }
             }

@@ -75,6 +75,9 @@ struct Arguments {
     /// Do not run the layers on the unmutated copy first
     #[arg(long)]
     no_baseline: bool,
+    /// Compile the library only once, and skip the mutants that need a build of their own
+    #[arg(long)]
+    one_build: bool,
     /// Use a separate scratch copy; concurrent runs need one each
     #[arg(long, value_name = "NAME")]
     lane: Option<String>,
@@ -120,7 +123,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         return Err("no mutant matches the arguments".to_owned());
     }
     let mut scratch = Scratch::open(root, &files, arguments.lane.as_deref())?;
-    let runner = Runner::new(scratch.tree(), scratch.target(), chosen.len());
+    let runner = Runner::new(scratch.tree(), scratch.target(), chosen.len(), arguments.one_build);
     let layers = chosen.iter().flat_map(|mutant| layers_of(mutant, arguments)).collect();
     let shared_build = SharedBuild::build(&runner, &mut scratch, &sources, &chosen, &layers)?;
     if !arguments.no_baseline {
@@ -139,11 +142,17 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     run_shared(&chosen, arguments, &runner, &shared_build, &mut report)?;
     let others =
         chosen.iter().enumerate().filter(|(number, _)| !shared_build.numbers.contains(number));
+    let mut skipped = 0;
     for (number, mutant) in others {
         let failed = |seen| Row { mutant, found: vec![(Layer::Compile, seen)], seconds: 0.0 };
         report(match (&mutant.changes, shared_build.unbuildable.get(&number)) {
             (Err(why), _) => failed(Verdict::Stale(why.clone())),
             (_, Some(why)) => failed(Verdict::DoesNotBuild(why.clone())),
+            (Ok(_), None) if arguments.one_build => {
+                println!("skipped {}, which needs a build of its own", mutant.name);
+                skipped += 1;
+                continue;
+            }
             (Ok(changes), None) => {
                 scratch.restore()?;
                 scratch.apply(&sources.mutated(changes))?;
@@ -152,8 +161,9 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         })?;
     }
     scratch.restore()?;
-    println!("total {} caught {caught}", chosen.len());
-    Ok(caught == chosen.len())
+    let total = chosen.len() - skipped;
+    println!("total {total} caught {caught}");
+    Ok(caught == total)
 }
 
 /// Tests the mutants of the shared build, several at once.

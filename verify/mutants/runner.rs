@@ -16,7 +16,7 @@ use crate::process::{self, Ended};
 use crate::schemata::VARIABLE;
 
 /// Timeouts, which only a hung build or layer reaches.
-const BUILD_LIMIT: Duration = Duration::from_mins(15);
+const BUILD_LIMIT: Duration = Duration::from_mins(45);
 const RUN_LIMIT: Duration = Duration::from_secs(240);
 /// The timeout for listing a program's tests.
 const LIST_LIMIT: Duration = Duration::from_secs(20);
@@ -30,7 +30,7 @@ const SEEDS_PER_SECOND: u64 = 25;
 const FEW: usize = 4;
 
 /// The packages whose tests have wall-clock timeouts.
-const ON_REAL_TIME: [&str; 2] = ["multi-paxos", "paxos-transport-quic"];
+const ON_REAL_TIME: [&str; 3] = ["multi-paxos", "paxosctl", "paxos-transport-quic"];
 /// The number of flaky failures tolerated per run.
 const AGAIN_MAX: usize = 3;
 
@@ -43,6 +43,9 @@ pub(crate) struct Runner {
     target: PathBuf,
     /// Whether to skip optimisation because there are few mutants.
     skips_optimisation: bool,
+    /// Whether all layers but the models' come from one build of the workspace. Otherwise each
+    /// package is built with its own features, which is less work for a few layers.
+    builds_workspace: bool,
     /// Keeps the output and temporary files of parallel workers apart.
     worker: usize,
 }
@@ -96,11 +99,12 @@ struct Program<'a> {
 
 impl Runner {
     /// Creates a runner for a run of `mutants` mutants.
-    pub(crate) fn new(tree: &Path, target: &Path, mutants: usize) -> Self {
+    pub(crate) fn new(tree: &Path, target: &Path, mutants: usize, builds_workspace: bool) -> Self {
         Self {
             tree: tree.to_owned(),
             target: target.to_owned(),
             skips_optimisation: mutants <= FEW,
+            builds_workspace,
             worker: 0,
         }
     }
@@ -114,21 +118,35 @@ impl Runner {
         match layer.work(0) {
             Work::Compiler => Ok(Built(Vec::new())),
             Work::Example { package, name, release, .. } => {
-                let mut words = vec!["build", "--locked", "-p", package, "--example", name];
-                words.extend(["--profile", if release { "release" } else { "test" }]);
+                // The model checker needs only the core, so its release build is short.
+                let release = release && !(self.builds_workspace && package == "multi-paxos");
+                let mut words = vec!["build", "--locked", "--example", name];
+                if release {
+                    words.extend(["--release", "-p", package]);
+                } else {
+                    words.extend(["--profile", "test"]);
+                    words.extend(self.selection(&[package]));
+                }
                 self.succeed(&words)?;
                 let folder = if release { "release" } else { "debug" };
                 Ok(Built(vec![(self.target.join(folder).join("examples").join(name), Vec::new())]))
             }
             Work::Tests(tests) => {
-                let mut words = vec!["test", "--locked", "--no-run", "-p", tests.package];
-                match tests.package {
-                    "paxos-core" => words.extend(["-p", "paxos-core-tests"]),
-                    "paxos-storage" => words.extend(["-p", "paxos-storage-tests"]),
-                    _ => {}
-                }
+                let packages = match tests.package {
+                    "paxos-core" => vec![tests.package, "paxos-core-tests"],
+                    "paxos-storage" => vec![tests.package, "paxos-storage-tests"],
+                    package => vec![package],
+                };
+                let mut words = vec!["test", "--locked", "--no-run"];
+                words.extend(self.selection(&packages));
                 words.extend(tests.which);
-                let programs = executables(&self.succeed(&words)?);
+
+                // Cargo builds each program in `<package>/<hash>/out`.
+                let mut programs = executables(&self.succeed(&words)?);
+                programs.retain(|path| {
+                    let dir = path.ancestors().nth(3);
+                    dir.is_some_and(|dir| packages.iter().any(|package| dir.ends_with(package)))
+                });
                 if programs.is_empty() {
                     return Err("error: cargo named no test program".to_owned());
                 }
@@ -136,6 +154,14 @@ impl Runner {
                 Ok(Built(listed.collect::<Result<_, _>>()?))
             }
         }
+    }
+
+    /// Returns cargo's arguments for a build that includes `packages`.
+    fn selection(&self, packages: &[&'static str]) -> Vec<&'static str> {
+        if self.builds_workspace {
+            return vec!["--workspace"];
+        }
+        packages.iter().flat_map(|package| ["-p", package]).collect()
     }
 
     fn list(&self, program: PathBuf, tests: &Tests) -> Result<(PathBuf, Vec<String>), String> {

@@ -3,7 +3,7 @@
 //! To run three nodes behind nginx on one machine:
 //!
 //! ```sh
-//! cargo build --release --example grpc
+//! cargo build --release -p paxos-examples --example grpc
 //! mkdir -p grpc-data
 //! nginx -p "$PWD/grpc-data" -c "$PWD/examples/grpc/nginx.conf" &
 //! export PAXOS_SECRET=$(openssl rand -hex 32)

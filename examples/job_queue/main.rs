@@ -3,7 +3,7 @@
 //! To run three nodes on one machine:
 //!
 //! ```sh
-//! cargo build --release --example job_queue
+//! cargo build --release -p paxos-examples --example job_queue
 //! export PAXOS_SECRET=$(openssl rand -hex 32)
 //! export PAXOS_PEERS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 //! for n in 1 2 3; do

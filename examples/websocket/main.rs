@@ -3,7 +3,7 @@
 //! To run three nodes behind nginx on one machine:
 //!
 //! ```sh
-//! cargo build --release --example websocket
+//! cargo build --release -p paxos-examples --example websocket
 //! mkdir -p websocket-data
 //! nginx -p "$PWD/websocket-data" -c "$PWD/examples/websocket/nginx.conf" &
 //! export PAXOS_SECRET=$(openssl rand -hex 32)

@@ -6,7 +6,7 @@ ARG BASE_IMAGE=debian:bookworm-slim
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --release --example job_queue --bin paxosctl
+RUN cargo build --locked --release -p paxos-examples --example job_queue -p paxosctl --bin paxosctl
 
 FROM ${BASE_IMAGE}
 COPY --from=build /src/target/release/examples/job_queue /src/target/release/paxosctl /usr/local/bin/

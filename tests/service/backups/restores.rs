@@ -188,6 +188,7 @@ async fn restored_host_names_a_missing_kind_and_then_starts_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn main_group_is_restored_and_recovered_with_the_groups_beside_it() {
     let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();

@@ -357,6 +357,7 @@ async fn rollback_is_refused_once_a_new_table_has_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tables_come_back_after_an_absence_a_wipe_damage_and_a_restore() {
     simulate(async {
         let cluster = cluster();

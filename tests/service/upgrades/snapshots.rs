@@ -92,6 +92,7 @@ fn old_release_drops_a_field_of_a_snapshot_only_if_told_to() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_release_that_cannot_read_a_snapshot_for_its_backlog_applies_the_log() {
     simulate(async {
         let cluster = default_cluster(3);

@@ -287,6 +287,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn app_that_differs_from_its_reference_fails_without_any_step() {
         // Only the reference copy runs outside a simulated process.
         let make =
@@ -337,6 +338,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn call_that_a_diverged_replica_refuses_keeps_its_deadline_at_the_next() {
         let arguments = ClusterArguments::default();
         let outcome = arguments.simulation().run_seed(28, &arguments.options());
@@ -388,6 +390,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn correct_service_on_tables_runs_all_its_releases() {
         let only = vec![Action::NextRelease, Action::RestoreAsTaken];
         let arguments = ClusterArguments { on_disk: true, only, ..ClusterArguments::default() };

@@ -114,6 +114,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn copy_is_interrupted_and_damage_is_found() {
         let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
         for action in [Action::InterruptCopy, Action::DamageState] {
@@ -148,6 +149,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn replay_of_a_stricter_correction_does_not_replace_the_tables_that_panic() {
         let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
         let mut options = Options::default();

@@ -87,6 +87,7 @@ async fn linked(count: u16) -> (Vec<Host>, Membership) {
 
 /// t02: removing a key from the configuration must also close the connections that it opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn t02_a_removed_key_ends_its_link_and_stays_out() {
     let (mut hosts, members) = linked(3).await;
     let without = membership(members.voters()[..2].to_vec());

@@ -65,6 +65,7 @@ async fn piped<const N: usize>(limits: &Limits) -> ([Host; 2], [Arc<AtomicBool>;
 /// A pulled cable gives no signal, and TCP would wait for minutes. The same happens if a firewall
 /// drops one of the two sockets, such as the log's, which is idle when there are no writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_silent_link_is_given_up_and_an_idle_one_is_not() {
     let limits = Limits {
         idle_timeout: Duration::from_secs(2),

@@ -110,6 +110,13 @@ mod tests {
         assert_pass(4744);
     }
 
+    /// The disk was freed between an image's failure and the next measurement, so the only peer with
+    /// the state backed off for ten seconds.
+    #[test]
+    fn image_is_retried_if_its_disk_is_freed_just_after_the_failure() {
+        assert_pass(4014);
+    }
+
     /// The monitor counted a fetched value as learned although the node had dropped it (H8).
     #[test]
     fn dropped_fetched_value_does_not_overrule_the_leader() {

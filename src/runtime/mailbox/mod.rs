@@ -381,6 +381,8 @@ pub(crate) enum SnapshotJob {
 pub(crate) enum SnapshotEvent {
     /// A local snapshot is durable, or failed with this message.
     Made(Result<SnapshotMeta, String>),
+    /// A full image was not begun, because the disk lacks the space.
+    DoesNotFit(String),
     SavedShallow(Result<SnapshotMeta, String>),
     SavedCopied(Result<SnapshotMeta, String>),
     ViewPolled(u64, Poll<Result<ViewReply, String>>),

@@ -260,6 +260,7 @@ impl Snapshots {
             SnapshotEvent::Made(Err(error)) => {
                 self.finish_snapshot(deps, &Err(MakeSnapshotError::Failed(error)), now);
             }
+            SnapshotEvent::DoesNotFit(error) => self.on_image_too_large(deps, error, now),
             SnapshotEvent::SavedShallow(saved) => self.on_shallow_saved(deps, saved, now),
             SnapshotEvent::SavedCopied(saved) => self.on_copy_saved(deps, saved, now),
             SnapshotEvent::ViewPolled(id, polled) => self.on_view_polled(deps.env, id, polled, now),

@@ -123,6 +123,19 @@ impl Snapshots {
         if deps.links.releases().has_announced(from) { preparing } else { nothing }
     }
 
+    /// Records the lack of space at once, because the next measurement may already find room.
+    pub(in super::super) fn on_image_too_large(
+        &mut self,
+        deps: &mut Deps<'_>,
+        error: String,
+        now: Time,
+    ) {
+        if let Some(on_disk) = &mut self.on_disk {
+            on_disk.lacks_space = true;
+        }
+        self.finish_snapshot(deps, &Err(MakeSnapshotError::Failed(error)), now);
+    }
+
     /// Ends the backoff when a full disk has space again. It may last for minutes, and the group may
     /// have no quorum without the peer that waits.
     pub(in super::super) fn retry_image_if_it_fits(&mut self, free_bytes: u64) {

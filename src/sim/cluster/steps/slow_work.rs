@@ -105,7 +105,7 @@ impl<'a> Target<'a> {
 
     /// Returns every node's own handle, and `None` for the remote client.
     fn callers(&self) -> Vec<Option<&'a Node>> {
-        self.site.wanted().into_iter().map(Some).chain([None]).collect()
+        staying(self.site).into_iter().map(Some).chain([None]).collect()
     }
 
     async fn call(
@@ -145,7 +145,7 @@ impl<'a> Target<'a> {
         let watching = async {
             while elections() <= before {
                 let is_dead = |node: &&Node| node.health().is_some_and(|health| !health.live);
-                if let Some(node) = site.wanted().into_iter().find(is_dead) {
+                if let Some(node) = staying(site).into_iter().find(is_dead) {
                     return Check::SlowWork.broken("slow work fails a liveness probe", node);
                 }
                 sleep(POLL).await;
@@ -164,6 +164,11 @@ impl<'a> Target<'a> {
         }
         Some(true)
     }
+}
+
+/// Leaves out the nodes whose removal was ordered and interrupted. They may stop at any time.
+fn staying(site: &Site) -> Vec<&Node> {
+    site.wanted().into_iter().filter(|node| !node.may_leave.get()).collect()
 }
 
 fn name(caller: Option<&Node>) -> String {
@@ -316,7 +321,7 @@ async fn check_serves_again(
             sleep(POLL).await;
         }
     };
-    let mut nodes = site.wanted();
+    let mut nodes = staying(site);
     nodes.retain(|node| Some(*node) != laggard);
     let serving =
         nodes.iter().map(|node| timeout(target.timeout * 2, serve(Some(node), rng.fork())));

@@ -395,7 +395,13 @@ async fn group_with_two_stopped_replicas_waits_for_recover_groups() {
         site.operator().run("recover-groups 0").await.1.contains("host 3 has it").then_some(())
     };
     eventually("the lost group", is_listed).await;
-    site.operator().refuses(&format!("recover-groups 0 {YES}"), "replicas on hosts 1, 2").await;
+    // Each run asks the hosts anew, and a late answer or a last campaign can hide the loss from one.
+    let is_refused = async || {
+        let (code, text) = site.operator().run(&format!("recover-groups 0 {YES}")).await;
+        assert!(!text.contains("replaced by"), "{text}");
+        (code != 0 && text.contains("replicas on hosts 1, 2")).then_some(())
+    };
+    eventually("a refusal", is_refused).await;
     assert!(dirs.iter().all(|dir| fs::is_present(dir.join(FILE))));
 
     site.operator().prints(&format!("recover-groups 0 --group 1 {YES}"), "replaced by").await;

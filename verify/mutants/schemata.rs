@@ -36,9 +36,6 @@ pub(crate) struct Schemata<'a> {
     places: BTreeMap<PathBuf, Vec<Place>>,
     /// The compiler error of each mutant that would not build on its own either.
     pub(crate) unbuildable: BTreeMap<usize, String>,
-    /// Functions evaluated at compile time, which cannot read the variable. All other functions in
-    /// a changed file lose their `const`.
-    constant: BTreeSet<String>,
 }
 
 impl<'a> Schemata<'a> {
@@ -49,7 +46,6 @@ impl<'a> Schemata<'a> {
             variants: BTreeMap::new(),
             places: BTreeMap::new(),
             unbuildable: BTreeMap::new(),
-            constant: BTreeSet::new(),
         }
     }
 
@@ -96,13 +92,12 @@ impl<'a> Schemata<'a> {
         let line = |out: &str| out.matches('\n').count();
         let mut done = 0;
         for (number, function) in source.functions.iter().enumerate() {
-            if let Some(keyword) = &function.constness
-                && !self.constant.contains(&function.name)
-            {
+            let Some(variants) = self.variants.get(&(file.to_owned(), number)) else { continue };
+            // A `const` function cannot read the variable.
+            if let Some(keyword) = &function.constness {
                 out += &text[done..keyword.start];
                 done = keyword.end;
             }
-            let Some(variants) = self.variants.get(&(file.to_owned(), number)) else { continue };
             out += &text[done..function.start];
             let (first_line, header) = (line(&out), &text[function.start..function.body.start]);
             let (before, open, close, after) = match iterator_of(header) {
@@ -127,10 +122,10 @@ impl<'a> Schemata<'a> {
 
     /// Removes the mutants whose lines have compiler errors. Returns whether a retry can help.
     pub(crate) fn forget_blamed(&mut self, output: &str) -> bool {
-        let (mut blamed, constant) = (BTreeSet::new(), self.constant.len());
+        let mut blamed = BTreeSet::new();
         for Blame { error, file, line } in blames(output) {
             if error.contains("cannot call non-const") {
-                blamed.extend(self.keep_constant(error));
+                blamed.extend(self.mutants_of_constant(error));
                 continue;
             }
             let mut places = self.places.get(Path::new(file)).into_iter().flatten();
@@ -144,11 +139,11 @@ impl<'a> Schemata<'a> {
             variants.retain(|mutant, _| !blamed.contains(mutant));
         }
         self.variants.retain(|_, variants| !variants.is_empty());
-        !blamed.is_empty() || self.constant.len() > constant
+        !blamed.is_empty()
     }
 
-    /// Keeps the function named in `error` as `const`, and returns the mutants that change it.
-    fn keep_constant(&mut self, error: &str) -> Vec<usize> {
+    /// Returns the mutants that change the function named in `error`, which must stay `const`.
+    fn mutants_of_constant(&self, error: &str) -> Vec<usize> {
         let path = error.split('`').nth(1).unwrap_or_default();
         let name = path.rsplit("::").next().unwrap_or_default();
         let mut found = Vec::new();
@@ -158,7 +153,6 @@ impl<'a> Schemata<'a> {
                 found.extend(variants.keys());
             }
         }
-        self.constant.insert(name.to_owned());
         found
     }
 }

@@ -140,10 +140,15 @@ fn small_commands_are_retried_at_a_new_leader_with_a_lower_batch_limit() {
         until("the preferred leader", || leader() == Some(id(0))).await;
         until("the mismatch report", || !follower.status().mismatches.is_empty()).await;
         let client = follower.client().with_timeout(PATIENCE);
-        mark(&client, 1).await.unwrap();
+        let burst = || join_all((0..32).map(|_| client.execute(Op::Weight(vec![7; 400]))));
+        // A node sends only a few commands at once until it knows their cost.
+        for _ in 0..8 {
+            assert_eq!(burst().await, vec![Ok(400); 32]);
+        }
+
         let forwarded = follower.metrics().forwards_sent;
         cluster.network.set_faults(MemoryFaults { loss: 100, ..MemoryFaults::default() });
-        let commands = join_all((0..32).map(|_| client.execute(Op::Weight(vec![7; 400]))));
+        let commands = burst();
         let failover = async {
             until("a forwarded batch", || follower.metrics().forwards_sent > forwarded).await;
             cluster.network.isolate(id(0));

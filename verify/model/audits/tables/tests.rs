@@ -31,7 +31,8 @@ fn promises_hold_in_the_first_step_of_each_part() {
 
 #[test]
 fn promises_hold_in_random_walks() {
-    assert_eq!((0..100).try_for_each(walk), Ok(()));
+    // In the last three, a member gets a command that panics before the build list names it (H24).
+    assert_eq!((0..100).chain([565, 1314, 4293]).try_for_each(walk), Ok(()));
 }
 
 #[test]

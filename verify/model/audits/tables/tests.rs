@@ -31,7 +31,7 @@ fn promises_hold_in_the_first_step_of_each_part() {
 
 #[test]
 fn promises_hold_in_random_walks() {
-    // In the last three, a member gets a command that panics before the build list names it (H24).
+    // The last three fail if a member applies a slot before the build list names it (rule H24).
     assert_eq!((0..100).chain([565, 1314, 4293]).try_for_each(walk), Ok(()));
 }
 

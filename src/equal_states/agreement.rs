@@ -1,5 +1,8 @@
 //! Finds the last slot at which most voters have had this replica's tables, without I/O. Rule H28.
 //!
+//! While the voters' builds differ, each replica syncs its tables and sends its peers the digest of
+//! each slot. One that has no tables to compare *abstains* instead.
+//!
 //! # Invariants
 //!
 //! - Memory is bounded, whatever peers send.
@@ -9,30 +12,51 @@ use std::collections::BTreeMap;
 
 use paxos_core::ids::{ReplicaId, Slot};
 
+use crate::equal_states::visibility::{Facts, Use};
+
 /// The most digests that are kept of each replica. Agreement on a later slot covers earlier ones.
 const DIGESTS_MAX: usize = 1024;
 
-/// The digest of tables, or `None` from a replica that has no state to set against another's.
-pub(crate) type Opinion = Option<u128>;
+/// The digest of tables, or `None` for an abstention.
+pub(crate) type TablesDigest = Option<u128>;
 
-#[derive(Debug, Default)]
+/// What a replica knows about the voters.
+pub(crate) trait Voters {
+    fn own(&self) -> ReplicaId;
+    fn all(&self) -> &[ReplicaId];
+    fn hears(&self, id: ReplicaId) -> bool;
+    fn is_accept_quorum(&self, ids: &[ReplicaId]) -> bool;
+}
+
+/// What the digests of one slot show.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Tally {
+    /// Nothing new.
+    Open,
+    Agreed,
+    /// Most voters have one other digest, so they may have answered from it.
+    Outvoted,
+}
+
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Agreement {
-    agreed: Slot,
-    own: BTreeMap<Slot, u128>,
+    /// The newest own digest, until the replica may vouch for its tables.
+    unsent: Option<(Slot, TablesDigest)>,
+    own: BTreeMap<Slot, TablesDigest>,
     peers: BTreeMap<ReplicaId, Peer>,
     /// The highest slot that a peer has named, and the last for which this replica has abstained.
     asked: Slot,
     abstained: Slot,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 struct Peer {
-    digests: BTreeMap<Slot, u128>,
+    digests: BTreeMap<Slot, TablesDigest>,
     abstains_through: Slot,
     differs: bool,
 }
 
-fn insert(digests: &mut BTreeMap<Slot, u128>, slot: Slot, digest: u128) {
+fn insert(digests: &mut BTreeMap<Slot, TablesDigest>, slot: Slot, digest: TablesDigest) {
     digests.insert(slot, digest);
     if digests.len() > DIGESTS_MAX {
         digests.pop_first();
@@ -40,23 +64,43 @@ fn insert(digests: &mut BTreeMap<Slot, u128>, slot: Slot, digest: u128) {
 }
 
 impl Agreement {
-    pub(crate) fn on_own(&mut self, slot: Slot, digest: u128) {
+    /// Takes the digest of tables that are durable. Call [`Agreement::take_own`] next.
+    pub(crate) fn on_own(&mut self, slot: Slot, digest: TablesDigest) {
+        self.unsent = Some((slot, digest));
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.unsent.is_some()
+    }
+
+    /// Returns the digest to send, once it may count here and on the peers.
+    pub(crate) fn take_own(&mut self, facts: &Facts) -> Option<(Slot, TablesDigest)> {
+        let outcome = facts.judge(Use::Vouch, self.unsent?.0)?;
+        let (slot, digest) = self.unsent.take().filter(|_| outcome.is_ok())?;
+
         insert(&mut self.own, slot, digest);
         for peer in self.peers.values_mut() {
             peer.differs = peer.digests.get(&slot).map_or(peer.differs, |theirs| *theirs != digest);
         }
+        Some((slot, digest))
     }
 
-    pub(crate) fn on_peer(&mut self, from: ReplicaId, slot: Slot, opinion: Opinion) {
+    pub(crate) fn on_peer(&mut self, from: ReplicaId, slot: Slot, digest: TablesDigest) {
         let peer = self.peers.entry(from).or_default();
-        let Some(digest) = opinion else {
+        if digest.is_none() {
             peer.abstains_through = peer.abstains_through.max(slot);
             return;
-        };
+        }
 
         self.asked = self.asked.max(slot);
         peer.differs = self.own.get(&slot).map_or(peer.differs, |own| *own != digest);
         insert(&mut peer.digests, slot, digest);
+    }
+
+    /// Returns the last digest that was sent, for a voter that still waits at a later slot although
+    /// the builds are equal. It may have lost that one, and no other will follow.
+    pub(crate) fn last_before(&self, slot: Slot) -> Option<(Slot, TablesDigest)> {
+        self.own.last_key_value().map(|(last, digest)| (*last, *digest)).filter(|own| own.0 < slot)
     }
 
     /// Returns the slot for which a replica without a usable state has yet to abstain.
@@ -67,68 +111,109 @@ impl Agreement {
         })
     }
 
-    /// Judges the last own digest up to `slot`, and returns its slot if that is newly agreed.
-    /// `agrees_anyway` holds for this replica, and for those that send no digests. A group may
-    /// choose commands with fewer than most voters, so those that pass `is_quorum` are enough too.
-    pub(crate) fn judge(
-        &mut self,
-        slot: Slot,
-        voters: &[ReplicaId],
-        agrees_anyway: impl Fn(ReplicaId) -> bool,
-        is_quorum: impl Fn(&[ReplicaId]) -> bool,
-    ) -> Option<Slot> {
-        let (&slot, own) =
-            self.own.range(..=slot).next_back().filter(|(slot, _)| **slot > self.agreed)?;
-        let agrees = |peer: &Peer| match peer.digests.get(&slot) {
-            Some(theirs) => theirs == own,
-            None => peer.abstains_through >= slot && !peer.differs,
+    /// Judges the last own digest up to `slot`, and records the result in the facts.
+    pub(crate) fn judge(&mut self, slot: Slot, voters: &impl Voters, facts: &mut Facts) -> Tally {
+        self.peers.retain(|id, _| voters.all().contains(id));
+        facts.is_contradicted = self.peers.values().any(|peer| peer.differs);
+        let last = self.own.range(..=slot).next_back();
+        let Some((&slot, own)) = last.filter(|(slot, _)| facts.is_open(**slot)) else {
+            return Tally::Open;
         };
-        let mut agreeing = voters.to_vec();
-        agreeing.retain(|id| agrees_anyway(*id) || self.peers.get(id).is_some_and(agrees));
-        if agreeing.len() * 2 <= voters.len() && !is_quorum(&agreeing) {
-            return None;
+
+        let unknown = Peer::default();
+        let (mut agreeing, mut abstaining, mut is_opposed) = (Vec::new(), Vec::new(), false);
+        for &id in voters.all() {
+            let peer = self.peers.get(&id).unwrap_or(&unknown);
+            match peer.digests.get(&slot) {
+                _ if id == voters.own() => agreeing.push(id),
+                Some(theirs) if theirs == own => agreeing.push(id),
+                None if peer.abstains_through >= slot => {
+                    abstaining.extend(Some(id).filter(|_| !peer.differs));
+                }
+                _ => is_opposed |= peer.differs || voters.hears(id),
+            }
+        }
+        // A and B compute a slot differently, while C waits for a copy. Each would count C and answer.
+        // So an abstention counts only if no other voter has, or is about to have, another digest.
+        if !is_opposed {
+            agreeing.append(&mut abstaining);
         }
 
-        self.agreed = slot;
-        self.peers.retain(|id, _| voters.contains(id));
-        Some(slot)
+        let are_most = |count: usize| count * 2 > voters.all().len();
+        // A group may choose commands with fewer than most voters, and must then answer them too.
+        // Tables that have given up data equal no peer's, so they cannot wait for one.
+        if are_most(agreeing.len()) || voters.is_accept_quorum(&agreeing) || own.is_none() {
+            facts.on_agreed(slot);
+            return Tally::Agreed;
+        }
+
+        let others = || self.peers.values().filter_map(|peer| peer.digests.get(&slot));
+        let has_majority = |digest| are_most(others().filter(|other| *other == digest).count());
+        if others().any(has_majority) { Tally::Outvoted } else { Tally::Open }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::equal_states::visibility::Visible;
+
+    /// Replica 1 hears all others but 3. With 5, it is an accept quorum.
+    struct Group(Vec<ReplicaId>);
+
+    impl Voters for Group {
+        fn own(&self) -> ReplicaId {
+            self.0[0]
+        }
+
+        fn all(&self) -> &[ReplicaId] {
+            &self.0
+        }
+
+        fn hears(&self, id: ReplicaId) -> bool {
+            id.number() != 3
+        }
+
+        fn is_accept_quorum(&self, ids: &[ReplicaId]) -> bool {
+            ids == [1, 5].map(ReplicaId::new)
+        }
+    }
 
     /// Replica 1 has the digest 7 in slots 1 and 2. Returns the last slot that these make agreed.
-    fn agreed(voters: u16, opinions: &[(u16, u64, Opinion)]) -> Option<u64> {
-        let voters: Vec<_> = (1..=voters).map(ReplicaId::new).collect();
+    fn agreed(voters: u16, digests: &[(u16, u64, TablesDigest)]) -> u64 {
+        let group = Group((1..=voters).map(ReplicaId::new).collect());
         let mut agreement = Agreement::default();
-        (1..=2).for_each(|slot| agreement.on_own(Slot::new(slot), 7));
+        let mut facts = Facts::default();
+        facts.on_build_list(true, false);
+        facts.on_changed(Slot::MAX);
+        for slot in 1..=2 {
+            agreement.on_own(Slot::new(slot), Some(7));
+            agreement.take_own(&facts);
+        }
 
-        let judged = opinions.iter().filter_map(|&(from, slot, opinion)| {
-            agreement.on_peer(ReplicaId::new(from), Slot::new(slot), opinion);
-            agreement.judge(
-                Slot::new(slot),
-                &voters,
-                |id| id == voters[0],
-                |ids| ids == [voters[0], ReplicaId::new(5)],
-            )
-        });
-        judged.map(Slot::number).max()
+        for &(from, slot, digest) in digests {
+            agreement.on_peer(ReplicaId::new(from), Slot::new(slot), digest);
+            agreement.judge(Slot::new(slot), &group, &mut facts);
+        }
+        let Visible::Through(slot) = facts.decide(Use::Reply) else { panic!("{facts:?}") };
+        slot.number()
     }
 
     #[test]
     fn slot_is_agreed_only_by_most_voters_or_a_quorum() {
-        assert_eq!(agreed(3, &[(2, 1, Some(7)), (2, 2, Some(8)), (3, 2, Some(8))]), Some(1));
-        assert_eq!(agreed(3, &[(2, 2, Some(8)), (3, 2, Some(7))]), Some(2));
-        assert_eq!(agreed(3, &[(4, 2, Some(7)), (2, 3, Some(7))]), None);
-        assert_eq!(agreed(5, &[(2, 2, Some(7)), (2, 2, Some(7))]), None);
-        assert_eq!(agreed(5, &[(5, 2, Some(7))]), Some(2));
+        assert_eq!(agreed(3, &[(2, 1, Some(7)), (2, 2, Some(8)), (3, 2, Some(8))]), 1);
+        assert_eq!(agreed(3, &[(2, 2, Some(8)), (3, 2, Some(7))]), 2);
+        assert_eq!(agreed(3, &[(4, 2, Some(7)), (2, 3, Some(7))]), 0);
+        assert_eq!(agreed(5, &[(2, 2, Some(7)), (2, 2, Some(7))]), 0);
+        assert_eq!(agreed(5, &[(5, 2, Some(7))]), 2);
     }
 
     #[test]
-    fn voter_without_a_state_agrees_unless_it_has_differed() {
-        assert_eq!(agreed(3, &[(2, 3, None)]), Some(2));
-        assert_eq!(agreed(3, &[(2, 1, Some(8)), (2, 2, None)]), None);
+    fn voter_without_a_state_agrees_unless_it_or_another_may_differ() {
+        assert_eq!(agreed(3, &[(2, 3, None)]), 2);
+        assert_eq!(agreed(3, &[(2, 1, Some(8)), (2, 2, None)]), 0);
+        assert_eq!(agreed(3, &[(3, 2, Some(8)), (2, 2, None)]), 0);
+        assert_eq!(agreed(3, &[(3, 2, None)]), 0);
+        assert_eq!(agreed(3, &[(3, 2, None), (2, 2, None)]), 2);
     }
 }

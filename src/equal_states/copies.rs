@@ -86,8 +86,8 @@ pub(crate) fn may_replace(reason: Reason<'_>) -> bool {
     match reason {
         // A crash can shorten a past, so a lower confirmation alone is no evidence of harm.
         Reason::MissingLog { confirmed_at, source } => {
-            let is_outranked = source.is_unchecked && source.past.latest() < confirmed_at.number();
-            source.is_chosen || !source.is_in_doubt && !is_outranked
+            let is_outdated = source.is_unchecked && source.past.latest() < confirmed_at.number();
+            source.is_chosen || !source.is_in_doubt && !is_outdated
         }
         // Its new incarnation may have replayed another state than the one that was kept.
         Reason::Verdict { has_source_restarted } => !has_source_restarted,

@@ -1,7 +1,6 @@
-//! The protocols that keep the replicas' states equal: audits, skips of commands that panic, and
-//! the steps of migrations. docs/equal-states.md explains them.
+//! The protocols that keep the replicas' states equal: audits, skips of commands that panic, the
+//! steps of migrations, and the rule on showing state. docs/equal-states.md explains them.
 
-pub(crate) mod agreed;
 pub(crate) mod agreement;
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 pub(crate) mod audit;
@@ -12,3 +11,4 @@ pub(crate) mod ids;
 pub(crate) mod migration_step;
 #[cfg_attr(not(feature = "tables"), allow(dead_code, reason = "only for tables"))]
 pub(crate) mod skips;
+pub(crate) mod visibility;

@@ -350,7 +350,7 @@ async fn campaign<M: StateMachine>(node: &Service<M>) {
         tokio::time::sleep(POLL_PAUSE).await;
     }
     if peers_needed > 0 && node.leader().is_none() {
-        replica.shared().request(Control::Campaign);
+        replica.access().request(Control::Campaign);
     }
 }
 

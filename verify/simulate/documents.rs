@@ -161,4 +161,19 @@ mod tests {
         assert!(outcome.broken.is_none(), "{outcome}");
         assert_eq!(outcome.coverage.steps[&Action::StrictCorrection].completed, 1);
     }
+
+    #[test]
+    #[ignore = "slow"]
+    fn nothing_that_a_node_has_shown_is_undone_in_a_rollout_without_its_level() {
+        let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
+        let mut options = Options::default();
+        options.actions = vec![Action::ForgottenLevel];
+
+        let completed = |seed| {
+            let outcome = simulation.run_seed(seed, &options);
+            assert!(outcome.broken.is_none(), "{outcome}");
+            outcome.coverage.steps.get(&Action::ForgottenLevel).map_or(0, |ends| ends.completed)
+        };
+        assert!((0..8).map(completed).sum::<u64>() >= 3);
+    }
 }

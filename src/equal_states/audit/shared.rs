@@ -1,7 +1,6 @@
 //! Shares the audit between the tasks of a node, shows its findings in health, and keeps them in a
 //! file. See docs/formats/app.md for the layout.
 
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::io;
 use std::sync::Arc;
 
@@ -10,11 +9,12 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_env::fs::{self, File};
 
 use super::{
-    Audit, AuditDir, AuditOptions, Budget, Durability, Findings, Output, Provenance, Remedy,
-    Standing, Subject,
+    Audit, AuditDir, AuditOptions, AuditStatus, Budget, Durability, Findings, Output, Provenance,
+    Remedy, Subject,
 };
 use crate::base::blocking::spawn_blocking;
 use crate::base::problem::{Problem, Problems};
+use crate::equal_states::visibility::Visibility;
 
 const VERSION: u8 = 1;
 const FINDINGS_FILE: &str = "standing";
@@ -36,9 +36,9 @@ const TABLES_CHOICE_REMEDY: &str = "start any absent voter, which may decide bet
 
 fn encode(findings: &Findings) -> Vec<u8> {
     let mut bytes = postcard::to_vec(&(VERSION, findings)).expect("findings are plain data");
-    // An earlier release ignores these. Only a suspended replica is outranked.
+    // An earlier release ignores these. Only a suspended replica is outdated.
     bytes.extend(findings.is_suspended.then_some(1));
-    bytes.extend(findings.is_outranked.then_some(1));
+    bytes.extend(findings.is_outdated.then_some(1));
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes
 }
@@ -47,8 +47,8 @@ fn decode(bytes: &[u8]) -> Option<Findings> {
     let (body, check) = bytes.split_last_chunk()?;
     let (findings, rest) = postcard::take_from_bytes(body.strip_prefix(&[VERSION])?).ok()?;
     let is_suspended = rest.starts_with(&[1]);
-    let is_outranked = rest.starts_with(&[1, 1]);
-    let findings = Findings { is_suspended, is_outranked, ..findings };
+    let is_outdated = rest.starts_with(&[1, 1]);
+    let findings = Findings { is_suspended, is_outdated, ..findings };
     (crc32c::crc32c(body) == u32::from_le_bytes(*check)).then_some(findings)
 }
 
@@ -79,12 +79,7 @@ pub(crate) struct SharedAudit {
     audit: Mutex<Audit>,
     /// The findings on disk. Locked while they are written, and before `audit`.
     stored: Mutex<Findings>,
-    /// Copies of the audit's answers, for the paths that every request takes.
-    is_diverged: AtomicBool,
-    is_unverified: AtomicBool,
-    holds_reads: AtomicBool,
-    /// Zero if there is none.
-    unconfirmed_panic: AtomicU64,
+    visibility: Arc<Visibility>,
 }
 
 impl SharedAudit {
@@ -107,63 +102,43 @@ impl SharedAudit {
         restored: Slot,
         cpu: Budget,
         problems: Problems,
+        visibility: Arc<Visibility>,
     ) -> Arc<Self> {
         let dir = AuditDir::of(&options.data_dir, group);
         let findings = read_findings(&dir);
-        let standing = Standing::new(subject, findings.clone(), restored);
+        let status = AuditStatus::new(subject, findings.clone(), restored);
         let shared = Self {
             subject,
             dir,
             problems,
-            audit: Mutex::new(Audit::new(standing, cpu, options.repair_without_evidence)),
+            audit: Mutex::new(Audit::new(status, cpu, options.repair_without_evidence)),
             stored: Mutex::new(findings),
-            is_diverged: AtomicBool::new(false),
-            is_unverified: AtomicBool::new(false),
-            holds_reads: AtomicBool::new(false),
-            unconfirmed_panic: AtomicU64::new(0),
+            visibility,
         };
         shared.change(|_| {});
         Arc::new(shared)
-    }
-
-    pub(crate) fn is_diverged(&self) -> bool {
-        self.is_diverged.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_unverified(&self) -> bool {
-        self.is_unverified.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn holds_reads(&self) -> bool {
-        self.holds_reads.load(Ordering::Acquire)
-    }
-
-    #[inline]
-    pub(crate) fn unconfirmed_panic(&self) -> Option<Slot> {
-        let slot = self.unconfirmed_panic.load(Ordering::Acquire);
-        (slot > 0).then(|| Slot::new(slot))
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Audit) -> T) -> T {
         read(&self.audit.lock())
     }
 
-    pub(crate) fn standing<T>(&self, read: impl FnOnce(&Standing) -> T) -> T {
-        read(&self.audit.lock().standing)
+    pub(crate) fn status<T>(&self, read: impl FnOnce(&AuditStatus) -> T) -> T {
+        read(&self.audit.lock().status)
     }
 
     /// Returns the problem of a changed replay that no voter can repair.
     pub(crate) fn refusal(&self) -> Option<Problem> {
-        self.problem().filter(|_| self.standing(Standing::is_refused))
+        self.problem().filter(|_| self.status(AuditStatus::is_refused))
     }
 
     /// Returns why the replica does not serve.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        self.standing(|standing| self.problem_of(standing))
+        self.status(|status| self.problem_of(status))
     }
 
-    fn problem_of(&self, standing: &Standing) -> Option<Problem> {
-        let (cause, remedy) = standing.fault()?;
+    fn problem_of(&self, status: &AuditStatus) -> Option<Problem> {
+        let (cause, remedy) = status.fault()?;
         let remedy = match remedy {
             Remedy::PreviousRelease => REPLAY_REMEDY.to_owned(),
             Remedy::Repair => REPAIR_REMEDY.to_owned(),
@@ -181,35 +156,35 @@ impl SharedAudit {
     /// Gives the audit an input of the driver. None of those changes the findings.
     pub(crate) fn drive<T>(&self, input: impl FnOnce(&mut Audit) -> T) -> (T, Vec<Output>) {
         let mut audit = self.audit.lock();
+        let before = audit.facts();
         let result = input(&mut audit);
-        self.copy_answers(&audit);
+        // Each turn of the driver comes here.
+        if audit.facts() != before {
+            self.publish(&audit);
+        }
         (result, audit.take_outputs())
     }
 
-    /// Changes the standing in memory, and the node's health with it.
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Standing) -> T) -> T {
+    /// Changes the status in memory, and the node's health with it.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut AuditStatus) -> T) -> T {
         let mut audit = self.audit.lock();
-        let result = change(&mut audit.standing);
-        self.copy_answers(&audit);
-        self.report_problems(&audit.standing);
+        let result = change(&mut audit.status);
+        self.publish(&audit);
+        self.report_problems(&audit.status);
         result
     }
 
-    fn copy_answers(&self, audit: &Audit) {
-        self.is_diverged.store(audit.standing.is_diverged(), Ordering::Release);
-        self.is_unverified.store(audit.is_unready(), Ordering::Release);
-        let panic = audit.standing.unconfirmed_panic().map_or(0, Slot::number);
-        self.unconfirmed_panic.store(panic, Ordering::Release);
-        self.holds_reads.store(audit.holds_reads(), Ordering::Release);
+    fn publish(&self, audit: &Audit) {
+        self.visibility.change(|facts| facts.audit = audit.facts());
     }
 
-    fn report_problems(&self, standing: &Standing) {
-        if let Some(problem) = self.problem_of(standing) {
+    fn report_problems(&self, status: &AuditStatus) {
+        if let Some(problem) = self.problem_of(status) {
             self.problems.report(problem);
         } else {
             self.problems.clear(DIVERGED);
         }
-        if let Some(cause) = &standing.findings.alarm {
+        if let Some(cause) = &status.findings.alarm {
             let remedy = format!(
                 "check that `apply` is deterministic and the same in all releases, using the \
                  state saved in {}, then run `paxosctl clear-alarm`",
@@ -225,7 +200,7 @@ impl SharedAudit {
     pub(crate) async fn store(self: Arc<Self>) -> io::Result<()> {
         let store = move || {
             let mut stored = self.stored.lock();
-            let findings = self.standing(|standing| standing.findings.clone());
+            let findings = self.status(|status| status.findings.clone());
             if *stored != findings {
                 self.dir.write(FINDINGS_FILE, &[&encode(&findings)], Durability::New)?;
                 *stored = findings;
@@ -265,6 +240,7 @@ mod tests {
                 Slot::ZERO,
                 Budget::default(),
                 Problems::default(),
+                Arc::default(),
             )
         };
         let findings = Findings {
@@ -273,19 +249,19 @@ mod tests {
             alarm: Some("x".to_owned()),
             mixed_since: Some(4),
             is_suspended: true,
-            is_outranked: true,
+            is_outdated: true,
         };
         let audit = load();
-        audit.change(|standing| standing.findings.clone_from(&findings));
+        audit.change(|status| status.findings.clone_from(&findings));
         audit.store().await?;
-        assert_eq!(load().standing(|standing| standing.findings.clone()), findings);
+        assert_eq!(load().status(|status| status.findings.clone()), findings);
 
         let path = dir.path().join("audit/7/standing");
         let mut bytes = fs::read(&path)?;
         assert_eq!(bytes[..10], [1, 2, 0, 1, 1, b'x', 1, 4, 1, 1]);
         bytes[1] = 0;
         fs::write(&path, bytes)?;
-        assert!(load().is_diverged());
+        assert!(load().status(AuditStatus::is_diverged));
         Ok(())
     }
 }

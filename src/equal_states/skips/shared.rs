@@ -1,6 +1,5 @@
 //! Shares the rules between the driver, the apply task and the tables, and keeps their note on disk.
 
-use core::sync::atomic::{AtomicBool, Ordering};
 use std::io;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -24,8 +23,6 @@ pub(crate) struct SharedSkips {
     pub(crate) is_new_build: bool,
     /// The place and the message of the last panic.
     message: Mutex<String>,
-    /// Whether a panic has stopped the replica for so long that clients should try another.
-    is_overdue: AtomicBool,
     /// The problem of a panic that only the previous release or an operator can decide.
     refusal: Mutex<Option<Problem>>,
     /// On a leader: the members that only an operator may remove.
@@ -54,7 +51,6 @@ impl SharedSkips {
             checks_digest: digest.is_some() && first.progress.applied <= first.foreign_through,
             is_new_build: note.is_some_and(|note| note.build != own.build),
             message: Mutex::default(),
-            is_overdue: AtomicBool::new(false),
             refusal: Mutex::default(),
             needed: Mutex::default(),
         }
@@ -124,16 +120,11 @@ impl SharedSkips {
         }
     }
 
-    pub(crate) fn is_overdue(&self) -> bool {
-        self.is_overdue.load(Ordering::Acquire)
-    }
-
     pub(crate) fn refusal(&self) -> Option<Problem> {
         self.refusal.lock().clone()
     }
 
-    pub(crate) fn set_overdue(&self, is_overdue: bool, refusal: Option<Problem>) {
-        self.is_overdue.store(is_overdue, Ordering::Release);
+    pub(crate) fn set_refusal(&self, refusal: Option<Problem>) {
         *self.refusal.lock() = refusal;
     }
 

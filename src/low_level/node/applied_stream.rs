@@ -70,7 +70,7 @@ impl<C: 'static> AppliedStream<C> {
     where
         C: Send,
     {
-        let events = shared.events.subscribe();
+        let events = shared.watch_events();
         let next = from.max(Slot::FIRST);
         let decode_command = replay::decode;
         Self { shared, codec, decode_command, events, next, page: VecDeque::new(), page_rx: None }
@@ -121,7 +121,7 @@ impl<C: 'static> AppliedStream<C> {
     pub(super) async fn load_page(&mut self) -> Result<(), StreamEnd> {
         if self.page_rx.is_none() {
             let next = self.next;
-            let mut stopped = self.shared.stopped.subscribe();
+            let mut stopped = self.shared.watch_stop();
             tokio::select! {
                 biased;
                 _ = self.events.wait_for(|state| state.applied >= next) => {}
@@ -133,7 +133,7 @@ impl<C: 'static> AppliedStream<C> {
         }
 
         let Some(page) = &mut self.page_rx else { unreachable!("the page was requested") };
-        let mut stopped = self.shared.stopped.subscribe();
+        let mut stopped = self.shared.watch_stop();
         let page = tokio::select! {
             biased;
             page = page => page.unwrap_or(Err(StreamEnd::Stopped)),

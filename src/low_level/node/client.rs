@@ -391,7 +391,7 @@ impl<M: StateMachine> Client<M> {
     /// Returns the generation of the members' approvals, if they cover these commands. The commands
     /// must be within the nesting limit.
     pub(crate) fn approval(&self, commands: &[M::Command]) -> Option<NonZeroU32> {
-        let checker = self.shared.checker.get()?;
+        let checker = self.shared.checker()?;
         let has_shapes_in = self.codec.inspector()?.has_shapes_in;
         checker.approval(|shapes| commands.iter().all(|command| has_shapes_in(command, shapes)))
     }

@@ -8,7 +8,6 @@
 //! - It ends rather than skip a slot, and stays ended.
 
 use core::fmt;
-use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -19,15 +18,13 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Value;
 
 use crate::equal_states::migration_step;
+use crate::equal_states::visibility::Use;
 use crate::low_level::node::applied_stream::{AppliedSlot, AppliedStream};
 use crate::low_level::node::{FeedPosition, Node, NodeIdentity};
 use crate::runtime::pipeline::unapplied::SlotRecord;
 use crate::runtime::shared::Shared;
 use crate::types::error::StreamEnd;
 use crate::types::machine::{Batch, StateMachine};
-
-/// How often a stream looks whether the other replicas have confirmed a slot.
-const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// A command that the state machine applied. Its slot and index identify it on every replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -104,7 +101,7 @@ struct LogReader<C> {
     slots: AppliedStream<C>,
     /// The rest of the current slot.
     ready: VecDeque<AppliedCommand<C>>,
-    /// That slot, if its outcomes may be those of this replica alone. Rules H22 and H28.
+    /// That slot, if its outcomes may not be shown yet.
     unconfirmed: Option<Slot>,
     /// Whether it makes a feed's page. It then ends at a step that has changed rows, and leaves the
     /// wait for a confirmation to its caller.
@@ -155,7 +152,7 @@ impl<M: StateMachine> Node<M> {
         let position =
             FeedPosition { cluster, group, recoveries: 0, slot: slots.position(), index: 0 };
         let reader = LogReader {
-            _token: Arc::clone(&shared.stream_token),
+            _token: shared.stream_token(),
             shared,
             slots,
             ready: VecDeque::new(),
@@ -167,20 +164,20 @@ impl<M: StateMachine> Node<M> {
     }
 }
 
-fn is_unconfirmed(shared: &Shared, slot: Slot) -> bool {
-    shared.unconfirmed_panic().is_some_and(|panic| panic <= slot) || shared.agreed.is_awaited(slot)
-}
-
-/// Waits until the outcomes of `slot` are not this replica's alone. Fails if it is rebuilt instead.
-pub(crate) async fn until_confirmed(shared: &Shared, slot: Slot) -> Result<(), StreamEnd> {
-    while is_unconfirmed(shared, slot) {
-        if shared.stopped.borrow().is_some() {
-            return Err(StreamEnd::Stopped);
-        }
-        shared.unapplied.of(slot)?;
-        shared.home.sleep(POLL_PAUSE).await;
-    }
-    shared.unapplied.of(slot).map(drop)
+/// Waits until the outcomes of `slot` may be shown. Fails if the replica is rebuilt instead.
+pub(crate) async fn until_confirmed(
+    shared: &Shared,
+    usage: Use,
+    slot: Slot,
+) -> Result<(), StreamEnd> {
+    let mut stopped = shared.watch_stop();
+    let is_shown = tokio::select! {
+        biased;
+        shown = shared.visibility.until_shown(usage, slot) => shown.is_ok(),
+        _ = stopped.wait_for(Option::is_some) => false,
+    };
+    shared.unapplied.of(slot)?;
+    if is_shown { Ok(()) } else { Err(StreamEnd::Stopped) }
 }
 
 impl<C: 'static> CommandStream<C> {
@@ -274,7 +271,7 @@ impl<C: 'static> LogReader<C> {
                 if self.is_for_page {
                     return Ok(None);
                 }
-                until_confirmed(&self.shared, slot).await?;
+                until_confirmed(&self.shared, Use::Stream, slot).await?;
                 self.unconfirmed = None;
             }
             if let Some(command) = self.ready.pop_front() {
@@ -291,7 +288,8 @@ impl<C: 'static> LogReader<C> {
     /// Queues the applied commands of the slot that begins at `start`.
     fn queue(&mut self, start: FeedPosition, value: &Value) -> Result<(), StreamEnd> {
         let slot = start.slot;
-        self.unconfirmed = is_unconfirmed(&self.shared, slot).then_some(slot);
+        let usage = if self.is_for_page { Use::Page } else { Use::Stream };
+        self.unconfirmed = Some(slot).filter(|_| !self.shared.visibility.shows(usage, slot));
         let SlotRecord { omitted, errors, may_migrate, level } = self.shared.unapplied.of(slot)?;
         self.level = level;
         if self.is_for_page

@@ -4,13 +4,17 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::Change;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
+use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::{Control, OpenSnapshot};
 use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::snapshot::status::SnapshotInfo;
 use crate::runtime::status::Changed;
 use crate::types::cluster::replica_ids::replica_in;
-use crate::types::error::{MakeSnapshotError, ReconfigureError, TransferError, TrimLogError};
+use crate::types::error::{
+    MakeSnapshotError, ReconfigureError, Rejection, TransferError, TrimLogError,
+};
 
 /// Requests a membership change and waits for the outcome.
 pub(crate) async fn reconfigure(
@@ -70,4 +74,12 @@ pub(crate) async fn open_image(shared: &Shared) -> Result<OpenSnapshot, MakeSnap
     shared.request(Control::Lend(reply_tx));
     let opened = shared.unless_stopped(reply_rx).await.ok_or(MakeSnapshotError::Stopped)?;
     opened.map_err(MakeSnapshotError::Failed)
+}
+
+/// Waits until a backup may have the image of a slot. A barrier is not enough: it shows that the replica has all
+/// acknowledged writes, but not that the others have computed its later slots alike.
+pub(crate) async fn confirm_image(shared: &Shared, slot: Slot) -> Result<(), Rejection> {
+    let shown = shared.visibility.until_shown(Use::Backup, slot);
+    let shown = timeout(shared.request_timeout(), shown).await.map_err(|_| Rejection::TimedOut)?;
+    shown.map_err(|_| Rejection::Diverged)
 }

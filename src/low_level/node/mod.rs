@@ -4,6 +4,8 @@
 //! [`CommandStream`] yields what it applies. These are handles: the driver task, the apply task and
 //! the storage threads do the work.
 
+#[cfg(feature = "service")]
+pub(crate) mod access;
 pub(crate) mod applied_stream;
 pub(crate) mod builder;
 pub(crate) mod client;
@@ -165,13 +167,13 @@ impl<M: StateMachine> Node<M> {
 
     /// Watches the leader and the applied slot. A slow reader sees only the latest state.
     pub fn watch(&self) -> watch::Receiver<NodeEventState> {
-        self.shared.events.subscribe()
+        self.shared.watch_events()
     }
 
     /// Watches the leader and its ballot. A slow reader sees only the latest state, but the ballot
     /// tells two terms of office apart. See [`Leadership`] before relying on it.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.leadership.subscribe()
+        self.shared.watch_leadership()
     }
 
     /// Streams every applied slot from `slot` on: first past slots from memory or the log, then new
@@ -332,7 +334,7 @@ impl<M: StateMachine> Node<M> {
     /// [`Node::shutdown`] lists. Works on any executor, also after the node's runtime was dropped.
     /// Cancel safe.
     pub async fn stopped(&self) -> StopReason {
-        let mut stopped = self.shared.stopped.subscribe();
+        let mut stopped = self.shared.watch_stop();
         let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
         self.shared.ended().await;
         reason.ok().flatten().expect("the sender lives as long as this node")

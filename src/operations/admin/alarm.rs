@@ -5,7 +5,7 @@ use std::sync::Arc;
 use paxos_core::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
-use crate::equal_states::audit::Standing;
+use crate::equal_states::audit::AuditStatus;
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
 use crate::runtime::shared::Shared;
@@ -24,14 +24,18 @@ pub struct AlarmReport {
 /// Clears the alarms of these groups, unless one of them still awaits its repair.
 pub(super) async fn clear(replica: ReplicaId, groups: Vec<Arc<Shared>>) -> Answer {
     let failed = |reason| Answer::Error(Fault { code: FaultCode::Failed, reason });
-    if groups.iter().any(|shared| shared.is_diverged()) {
+    if groups
+        .iter()
+        .filter_map(|shared| shared.audit())
+        .any(|audit| audit.status(AuditStatus::is_diverged))
+    {
         return failed("the state still differs; wait until it is repaired".to_owned());
     }
 
     let mut cleared = 0;
     for shared in groups {
-        let Some(audit) = shared.audit.get() else { continue };
-        cleared += usize::from(audit.change(Standing::clear_alarm));
+        let Some(audit) = shared.audit() else { continue };
+        cleared += usize::from(audit.change(AuditStatus::clear_alarm));
         if let Err(error) = Arc::clone(audit).store().await {
             return failed(format!("{error}; the alarm will return after a restart"));
         }

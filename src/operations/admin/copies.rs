@@ -5,6 +5,7 @@ use std::sync::Arc;
 use paxos_core::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
+use crate::equal_states::visibility::Use;
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
 use crate::runtime::mailbox::Control;
@@ -34,7 +35,7 @@ pub(super) fn allow(replica: ReplicaId, mut groups: Vec<Arc<Shared>>) -> Answer 
         return Answer::Error(Fault { code: FaultCode::Failed, reason });
     }
 
-    groups.retain(|shared| shared.is_intact());
+    groups.retain(|shared| !shared.visibility.refuses(Use::Witness));
     if groups.is_empty() {
         let reason = "this node's own state needs a repair first; see `paxosctl health`".to_owned();
         return Answer::Error(Fault { code: FaultCode::Failed, reason });

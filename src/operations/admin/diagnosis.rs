@@ -7,6 +7,9 @@ use paxos_core::membership::{Member, Membership};
 use paxos_core::port::DiskSpace;
 
 use crate::base::problem::Problem;
+use crate::equal_states::audit::Audit;
+#[cfg(feature = "service")]
+use crate::low_level::node::access::NodeAccess;
 use crate::operations::admin::bottlenecks;
 use crate::operations::admin::need::{Need, Network, is_quorum};
 use crate::runtime::shared::Shared;
@@ -45,6 +48,17 @@ pub(crate) struct Diagnosis {
     pub(crate) last_voters: Option<(Epoch, Vec<ReplicaId>)>,
 }
 
+#[cfg(feature = "service")]
+impl NodeAccess {
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        Diagnosis::of(self.shared())
+    }
+
+    pub(crate) fn diagnosis_within(&self, network: &Network) -> Diagnosis {
+        Diagnosis::within(self.shared(), network)
+    }
+}
+
 impl Diagnosis {
     pub(crate) fn of(shared: &Shared) -> Self {
         Self::within(shared, &Network::default())
@@ -52,7 +66,7 @@ impl Diagnosis {
 
     /// Like [`Diagnosis::of`], for a host that knows the links between the others.
     pub(crate) fn within(shared: &Shared, network: &Network) -> Self {
-        let stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);
+        let stopped = shared.stop_reason().as_ref().map(ToString::to_string);
         if let Some(reason) = stopped {
             return Self::of_stopped(reason);
         }
@@ -60,7 +74,9 @@ impl Diagnosis {
         let now = shared.clock.now();
         let mut problems = shared.problems.list();
         problems.extend(memory_problem(&shared.meters.memory.usage()));
-        let knows_leader = *shared.leadership.borrow() != Leadership::Unknown;
+        // The audit is locked before the published status.
+        let awaits_comparison = shared.audit().is_some_and(|audit| audit.read(Audit::is_unready));
+        let knows_leader = shared.leadership() != Leadership::Unknown;
         shared.published(|published| {
             let progress = &published.progress;
             let is_overdue = |since| progress.limit.is_some_and(|limit| now.since(since) > limit);
@@ -104,7 +120,7 @@ impl Diagnosis {
                     .memberships
                     .iter()
                     .all(|(_, known)| has_quorum(known, is_heard)),
-                is_caught_up: is_current && !shared.is_unverified(),
+                is_caught_up: is_current && !awaits_comparison,
                 catch_up_progress: (!is_current)
                     .then(|| bottlenecks::catch_up_progress(published, shared.applied())),
                 is_stopped: false,

@@ -6,7 +6,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::equal_states::audit::{Choice, Standing};
+use crate::equal_states::audit::{AuditStatus, Choice};
 use crate::equal_states::skips::SharedSkips;
 use crate::operations::admin::plain;
 use crate::operations::admin::wire::{Answer, Fault, FaultCode};
@@ -48,7 +48,7 @@ async fn await_skip(skips: &SharedSkips, slot: Slot) -> Result<(), &'static str>
 pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
     let failed =
         |reason: &str| Answer::Error(Fault { code: FaultCode::Failed, reason: reason.to_owned() });
-    if let Some(skips) = shared.skips.get() {
+    if let Some(skips) = shared.skips() {
         let ordered = skips.rules().order_skip();
         if let Some(slot) = ordered {
             let outcome = await_skip(skips, slot).await;
@@ -57,13 +57,13 @@ pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
         }
     }
 
-    let Some(audit) = shared.audit.get().filter(|audit| audit.change(Standing::choose)) else {
+    let Some(audit) = shared.audit().filter(|audit| audit.change(AuditStatus::choose)) else {
         return failed("this replica's state is not waiting for a choice; see `paxosctl health`");
     };
 
-    let is_overruled = || audit.standing(Standing::choice) == Choice::Overruled;
+    let is_overruled = || audit.status(AuditStatus::choice) == Choice::Overruled;
     let verdict = async {
-        while audit.is_diverged() && !is_overruled() {
+        while audit.status(AuditStatus::is_diverged) && !is_overruled() {
             shared.request(Control::Recheck);
             sleep(ASK_INTERVAL).await;
         }

@@ -29,7 +29,7 @@ impl ExportStream {
         let OpenSnapshot { meta, reader } = live::open_image(shared, barrier).await?;
         let NodeIdentity { cluster, group, replica } = identity;
         let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
-        let mut encoder = Encoder::new(origin, shared.application.get().map(String::as_str));
+        let mut encoder = Encoder::new(origin, shared.application().map(String::as_str));
         encoder.snapshot_meta(&meta);
 
         let pieces = Some(image::stream(reader, &meta, ReadMode::BlockingPool));

@@ -237,12 +237,12 @@ impl Handler {
 
     /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.leadership.subscribe()
+        self.shared.watch_leadership()
     }
 
     /// Waits until the node has stopped, and returns the error to report. Cancel safe.
     pub(crate) async fn stopped(&self) -> Fault {
-        let mut stopped = self.shared.stopped.subscribe();
+        let mut stopped = self.shared.watch_stop();
         let reason = stopped.wait_for(Option::is_some).await;
         let reason = reason.ok().and_then(|reason| reason.as_ref().map(ToString::to_string));
         let reason = reason.unwrap_or_else(|| "the node is gone".to_owned());
@@ -268,7 +268,7 @@ impl Handler {
             }
             Request::Health => Answer::Health(self.health_report()),
             Request::Metrics => Answer::Metrics(self.metrics()),
-            Request::Watch => self.report(*self.shared.leadership.borrow()),
+            Request::Watch => self.report(self.shared.leadership()),
             Request::Transfer { to } => self.transfer(to).await,
             Request::Snapshot => self.snapshot().await,
             Request::Trim { through } => self.trim(through).await,

@@ -69,8 +69,6 @@ pub(crate) use need::{Mesh, Need, Network};
 pub use offline::{OfflineExport, RecoveryMethod};
 pub use options::{AdminError, AdminOptions};
 pub use probes::{ProbeResponse, Probes};
-#[cfg(feature = "service")]
-pub(crate) use prometheus::node_page;
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
     GovernsReport, JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport,

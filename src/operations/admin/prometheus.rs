@@ -16,6 +16,8 @@ use paxos_core::output::{Counters, Role};
 use paxos_core::port::{DiskSpace, TransportCounters};
 
 use crate::low_level::host::Host;
+#[cfg(feature = "service")]
+use crate::low_level::node::access::NodeAccess;
 use crate::low_level::node::{Node, NodeIdentity};
 use crate::operations::admin::report::StatusReport;
 use crate::runtime::shared::Shared;
@@ -85,6 +87,13 @@ impl Host {
     }
 }
 
+#[cfg(feature = "service")]
+impl NodeAccess {
+    pub(crate) fn metrics_page(&self, identity: NodeIdentity) -> Page {
+        node_page(identity, self.shared())
+    }
+}
+
 fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
     let cluster = host.cluster().to_string();
     let labels = [("cluster", cluster.as_str()), ("release", env!("CARGO_PKG_VERSION"))];
@@ -96,7 +105,7 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
     page.gauge("uptime_seconds", "Time since the host started.", uptime);
     page.gauge("draining", "1 while the host avoids leading.", u8::from(host.is_draining()));
 
-    let running: Vec<_> = groups.iter().filter(|group| group.stopped.borrow().is_none()).collect();
+    let running: Vec<_> = groups.iter().filter(|group| group.stop_reason().is_none()).collect();
     page.gauge("groups_running", "Groups that run on this host.", running.len());
     page.gauge(
         "groups_stopped",
@@ -108,9 +117,9 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
     let quiescent = count(|group| group.published(|published| published.is_quiescent));
     page.gauge("groups_quiescent", "Running groups that are idle.", quiescent);
 
-    let led = count(|group| matches!(*group.leadership.borrow(), Leadership::Leads(_)));
+    let led = count(|group| matches!(group.leadership(), Leadership::Leads(_)));
     page.gauge("groups_led", "Groups that this host leads.", led);
-    let leaderless = count(|group| *group.leadership.borrow() == Leadership::Unknown);
+    let leaderless = count(|group| group.leadership() == Leadership::Unknown);
     page.gauge("groups_leaderless", "Running groups that know no leader.", leaderless);
 
     let is_full =

@@ -31,7 +31,7 @@ struct Field {
 
 /// What is known about a value in a field that this release ignores.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Standing {
+pub(super) enum ValueKind {
     /// It is the field's default, so nothing is lost.
     Default,
     /// Only earlier releases have the field.
@@ -109,18 +109,18 @@ impl Lineage {
         }
     }
 
-    pub(super) fn standing(&self, own: ReleaseId, path: &str, digest: u64) -> Standing {
+    pub(super) fn kind_of(&self, own: ReleaseId, path: &str, digest: u64) -> ValueKind {
         let path = path_hash(path);
         let fields = || self.fields.iter().filter(|field| field.path == path);
         let releases = || fields().flat_map(|field| field.releases.iter().copied());
         if fields().any(|field| field.default == shorten(digest)) {
-            Standing::Default
+            ValueKind::Default
         } else if releases().any(|other| other == own || self.order.contains(&(own, other))) {
-            Standing::Needed
+            ValueKind::Needed
         } else if releases().any(|other| self.follows(own, other)) {
-            Standing::Earlier
+            ValueKind::Earlier
         } else {
-            Standing::Unknown
+            ValueKind::Unknown
         }
     }
 

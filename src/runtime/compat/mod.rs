@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use paxos_core::ids::ReplicaId;
 
 pub(crate) use self::lineage::ReleaseId;
-use self::lineage::{Lineage, Standing};
+use self::lineage::{Lineage, ValueKind};
 #[cfg(feature = "service")]
 pub(crate) use self::probe::strip;
 pub(crate) use self::probe::without_defaults;
@@ -166,8 +166,8 @@ impl Checker {
         })
     }
 
-    fn standing(&self, loss: &Loss) -> Standing {
-        self.lineage.lock().standing(self.release, &loss.path, loss.digest)
+    fn kind_of(&self, loss: &Loss) -> ValueKind {
+        self.lineage.lock().kind_of(self.release, &loss.path, loss.digest)
     }
 
     /// Returns whether this release has given up a field on purpose, if no later release has it.
@@ -219,11 +219,11 @@ impl Checker {
             return Ok(payload.clone());
         }
 
-        losses.retain(|loss| match self.standing(loss) {
-            Standing::Default => removes_defaults,
-            Standing::Needed => true,
-            standing @ (Standing::Earlier | Standing::Unknown) => {
-                !self.has_removed(loss, standing == Standing::Earlier)
+        losses.retain(|loss| match self.kind_of(loss) {
+            ValueKind::Default => removes_defaults,
+            ValueKind::Needed => true,
+            kind @ (ValueKind::Earlier | ValueKind::Unknown) => {
+                !self.has_removed(loss, kind == ValueKind::Earlier)
                     && (removes_defaults || !loss.is_empty)
             }
         });
@@ -237,12 +237,12 @@ impl Checker {
         let Ok(copy) = (self.schema.reencode)(command) else { return Ok(false) };
         let mut ignores_value = false;
         for loss in probe::losses(self.schema, command, &copy) {
-            match self.standing(&loss) {
-                Standing::Default => {}
-                standing @ (Standing::Earlier | Standing::Unknown) => {
+            match self.kind_of(&loss) {
+                ValueKind::Default => {}
+                kind @ (ValueKind::Earlier | ValueKind::Unknown) => {
                     // Without a recorded default, an empty value most likely is one.
                     let is_needed = !loss.is_empty || self.lineage.lock().has_default(&loss.path);
-                    if is_needed && !self.has_removed(&loss, standing == Standing::Earlier) {
+                    if is_needed && !self.has_removed(&loss, kind == ValueKind::Earlier) {
                         return Err(CodecError(format!(
                             "this release would ignore `{}`, which another release has used. If \
                              this is a rollback, run that release, and first take a snapshot and trim \
@@ -253,7 +253,7 @@ impl Checker {
                     }
                     ignores_value |= !loss.is_empty;
                 }
-                Standing::Needed => {
+                ValueKind::Needed => {
                     return Err(CodecError(format!(
                         "this release would ignore `{}`, which a later release has used; run that \
                          release, and take a snapshot and trim the log on every member before \

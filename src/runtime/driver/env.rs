@@ -14,7 +14,7 @@ use paxos_core::trace::{Event, Packet};
 
 use crate::base::clock::Clock;
 use crate::base::task::spawn_boxed;
-use crate::equal_states::audit::{Audit, Standing, Subject};
+use crate::equal_states::audit::{Audit, AuditStatus, Subject};
 use crate::equal_states::copies::Claim;
 use crate::equal_states::ids::NodeClient;
 use crate::runtime::mailbox::ApplySender;
@@ -113,22 +113,22 @@ impl Env {
 
     /// Returns `None` if the node takes no part in audits.
     pub(super) fn read_audit<T>(&self, read: impl FnOnce(&Audit) -> T) -> Option<T> {
-        Some(self.shared.audit.get()?.read(read))
+        Some(self.shared.audit()?.read(read))
     }
 
     /// Returns what speaks for this node's state. Nothing speaks against one that is not audited.
     pub(super) fn own_claim(&self) -> Claim {
-        self.read_audit(|audit| audit.standing.claim()).unwrap_or_else(Claim::assumed)
+        self.read_audit(|audit| audit.status.claim()).unwrap_or_else(Claim::assumed)
     }
 
     /// Stops serving for a cause that no check has found, until a verdict or an operator decides.
     pub(super) fn withdraw_state(
         &self,
         cause: &str,
-        finding: impl FnOnce(&mut Standing, &str) -> bool,
+        finding: impl FnOnce(&mut AuditStatus, &str) -> bool,
     ) {
-        if let Some(audit) = self.shared.audit.get()
-            && audit.change(|standing| finding(standing, cause))
+        if let Some(audit) = self.shared.audit()
+            && audit.change(|status| finding(status, cause))
         {
             tracing::error!(replica = self.id.number(), "{cause}");
             // If this fails, the check after a restart finds the difference again.
@@ -138,7 +138,7 @@ impl Env {
     }
 
     pub(super) fn audit_subject(&self) -> Option<Subject> {
-        self.shared.audit.get().map(|audit| audit.subject)
+        self.shared.audit().map(|audit| audit.subject)
     }
 }
 

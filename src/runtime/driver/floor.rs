@@ -14,6 +14,7 @@ use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use crate::equal_states::visibility::Refusal;
 use crate::runtime::driver::{Driver, Snapshots};
 use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::snapshot::retry::Retry;
@@ -71,9 +72,9 @@ impl Driver {
         self.comparisons.replay_alone(deps!(self, comparisons));
 
         let shared = &self.env.shared;
-        if shared.is_damaged() || shared.is_incomplete() {
+        if shared.is_incomplete() {
             // No peer can repair it, so the group takes no command until it is replaced.
-            self.on_floor(Err("its state is damaged"));
+            self.on_floor(Err(Refusal::Damaged));
         } else if shared.applied() >= self.replica.committed() {
             self.env.apply_tx.send(ApplyMsg::Floor);
             self.ascent = Some(Box::new(Ascent::Asked));
@@ -81,7 +82,7 @@ impl Driver {
     }
 
     /// Takes the slot that the apply task has moved to, or the reason why it cannot.
-    pub(super) fn on_floor(&mut self, reached: Result<Slot, &'static str>) {
+    pub(super) fn on_floor(&mut self, reached: Result<Slot, Refusal>) {
         let saving = |floor| {
             Box::new(Ascent::Saving { floor, request: None, retry: Retry::new(RETRY_AFTER) })
         };

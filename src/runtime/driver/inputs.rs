@@ -13,7 +13,9 @@ use paxos_core::trace::Event;
 use paxos_core::value::Level;
 use tokio::sync::mpsc;
 
+use super::requests::Refused;
 use crate::equal_states::audit::AuditFrame;
+use crate::equal_states::visibility::{Refusal, Use, Visible};
 use crate::runtime::driver::env::packet;
 use crate::runtime::driver::links::upgrade;
 use crate::runtime::driver::{Approvals, Comparisons, Driver, Leadership, Stage};
@@ -159,21 +161,31 @@ impl Driver {
         let arrived = &mut self.intake.requests;
         self.env.shared.meters.requests.add(arrived.len() as u64);
         let is_stuck = self.comparisons.is_stuck();
+        // Asked once, so that a command which has skipped its approval is certain to be refused.
+        let visible = match self.env.shared.visibility.decide(Use::Request) {
+            Visible::Through(_) if is_stuck => Visible::Wait,
+            visible => visible,
+        };
         if !arrived.is_empty() || !self.approvals.is_empty() {
-            self.approvals.screen_requests(deps!(self, approvals, now), arrived, is_stuck, now);
+            self.approvals.screen_requests(deps!(self, approvals, now), arrived, visible, now);
         }
 
         self.requests.note_opened_session(&self.env);
         self.snapshots.note_stuck(&self.env, is_stuck);
         if !arrived.is_empty() {
             self.comparisons.note_requests_at(&self.env, self.env.id);
-            let refuses_reads = || self.snapshots.refuses_reads(&self.env);
+            let refused = match visible {
+                Visible::Through(_) | Visible::Wait => Refused::Nothing,
+                Visible::Refuse(Refusal::RivalCluster) => Refused::All,
+                Visible::Refuse(_) if self.snapshots.refuses_reads(&self.env) => Refused::Machine,
+                Visible::Refuse(_) => Refused::Commands,
+            };
             self.requests.take_requests(
                 &self.env,
                 &self.replica,
                 &self.history,
                 arrived,
-                refuses_reads,
+                refused,
                 now,
             );
         }
@@ -561,8 +573,8 @@ impl Driver {
             AuditEvent::CopyAbandoned(source) => {
                 self.comparisons.on_copy_abandoned(&self.env, source);
             }
-            AuditEvent::Opinion(slot, opinion) => {
-                self.comparisons.on_own_opinion(deps!(self, comparisons), slot, opinion);
+            AuditEvent::Tables(slot, digest) => {
+                self.comparisons.on_own_tables(deps!(self, comparisons), slot, digest);
             }
             AuditEvent::Captured { pauses_long } => self.snapshots.on_captured(pauses_long),
             AuditEvent::Recorded { pause } => self.snapshots.on_recorded(pause, now),

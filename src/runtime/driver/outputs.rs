@@ -240,22 +240,12 @@ impl Driver {
         }
 
         // Notify watchers last, so that they find the change in the status.
-        self.env.shared.events.send_if_modified(|state| {
-            let modified = (state.leader, state.is_leader) != (self.env.leader, self.env.leads);
-            state.leader = self.env.leader;
-            state.is_leader = self.env.leads;
-            modified
-        });
-
         let leadership = match self.env.leader {
             Some(ballot) if self.env.leads => status::Leadership::Leads(ballot),
             Some(ballot) => status::Leadership::Follows(ballot),
             None => status::Leadership::Unknown,
         };
-        let replace = |state: &mut _| core::mem::replace(state, leadership) != leadership;
-        if self.env.shared.leadership.send_if_modified(replace) || is_reconfigured {
-            self.env.shared.roles_changed.notify_one();
-        }
+        self.env.shared.announce_leader(leadership, is_reconfigured);
     }
 
     fn gather_progress(&mut self, status: &Status, now: Time) -> Progress {

@@ -22,7 +22,6 @@ use tokio::time::timeout;
 
 use crate::runtime::driver::Driver;
 use crate::runtime::shared::{Closing, Shared};
-use crate::runtime::status::Leadership;
 use crate::runtime::worker::recorder::Recorder;
 use crate::types::error::StopReason;
 
@@ -77,7 +76,7 @@ impl Supervisor {
     ) {
         let replica = self.replica;
         let (reason, released) = driving.await;
-        let reason = self.shared.failure.get().cloned().unwrap_or(reason);
+        let reason = self.shared.failure().cloned().unwrap_or(reason);
 
         // A host that closes its transport logs the cause once, for all its groups.
         let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);
@@ -145,11 +144,7 @@ impl Supervisor {
             status.flows.clear();
         });
 
-        shared.leadership.send_replace(Leadership::Unknown);
-        shared.events.send_modify(|state| {
-            state.leader = None;
-            state.is_leader = false;
-        });
+        shared.withdraw_leader();
     }
 
     /// Makes [`crate::Node::stopped`] wait for the threads, which hold the directory's lock.
@@ -191,7 +186,7 @@ impl Drop for Supervisor {
         if !self.threads.is_empty() && !paxos_env::is_simulated() {
             self.wait_without_runtime();
         }
-        self.shared.stopped.send_replace(Some(reason));
+        self.shared.announce_stop(reason);
     }
 }
 

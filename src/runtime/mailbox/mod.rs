@@ -36,6 +36,7 @@ use self::cuts::CutRequest;
 use crate::equal_states::audit::Inspected;
 use crate::equal_states::migration_step::ScheduledStep;
 use crate::equal_states::skips::Next;
+use crate::equal_states::visibility::Refusal;
 use crate::runtime::pipeline::run::Callers;
 use crate::runtime::pipeline::wait_list::WaitList;
 use crate::runtime::pipeline::waiters::{Numbers, Waiting};
@@ -220,7 +221,7 @@ pub(crate) enum WorkerEvent {
     /// The state is durable through the slot of that head.
     Synced,
     /// The apply task's reply to [`ApplyMsg::Floor`]: the slot that it is at now, or the obstacle.
-    Floor(Result<Slot, &'static str>),
+    Floor(Result<Slot, Refusal>),
     /// What the state wants in the log has changed.
     Schedule(Schedule),
     /// The apply task's reply to [`ApplyMsg::Timer`].
@@ -257,7 +258,7 @@ pub(crate) enum AuditEvent {
     /// It hashed the state.
     Report(Inspected),
     /// It applied this slot while the members' builds differ, and the tables have this digest.
-    Opinion(Slot, Option<u128>),
+    Tables(Slot, Option<u128>),
     /// It applies commands again after [`ApplyMsg::Record`].
     Captured { pauses_long: bool },
     /// That record is written, skipped or has failed. The next one should wait for `pause`.

@@ -99,6 +99,11 @@ impl Waiter {
         }
     }
 
+    /// Returns whether this is a query that needs no leader.
+    pub(crate) fn is_stale(&self) -> bool {
+        matches!(self, Self::Query(query) if query.is_stale())
+    }
+
     /// Returns whether the caller has stopped waiting.
     pub(crate) fn is_gone(&self) -> bool {
         match self {
@@ -117,12 +122,13 @@ pub(crate) struct Query<Q, A> {
     pub(crate) reply_tx: AnswerSender<A>,
     pub(crate) span: Option<Box<Span>>,
     pub(crate) timeline: Timeline,
+    is_stale: bool,
 }
 
 impl<Q: 'static, A: 'static> Query<Q, A> {
     #[inline]
     pub(crate) fn new(query: Q, reply_tx: AnswerSender<A>, timeline: Timeline) -> Self {
-        Self { query: Some(query), reply_tx, span: caller_span(), timeline }
+        Self { query: Some(query), reply_tx, span: caller_span(), timeline, is_stale: false }
     }
 
     pub(crate) fn downcast(query: Box<dyn AnyQuery>) -> Self {
@@ -141,6 +147,8 @@ pub(crate) trait AnyQuery: Any + Send {
     fn fail(self: Box<Self>, failed: Failed);
     fn is_gone(&self) -> bool;
     fn timeline(&self) -> Option<&Timeline>;
+    fn mark_stale(&mut self);
+    fn is_stale(&self) -> bool;
 }
 
 impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
@@ -155,6 +163,14 @@ impl<Q: Send + 'static, A: Send + 'static> AnyQuery for Query<Q, A> {
 
     fn timeline(&self) -> Option<&Timeline> {
         Some(&self.timeline)
+    }
+
+    fn mark_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    fn is_stale(&self) -> bool {
+        self.is_stale
     }
 }
 

@@ -1,6 +1,5 @@
 //! The codec of the apply task, which refuses to ignore a field that a later release has used.
 
-use core::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,10 +34,10 @@ impl<C: 'static> CommandCodec<C> for LogCodec<C> {
     fn decode(&self, bytes: Encoded<'_>) -> Result<C, CodecError> {
         let (command, may_have_loss) = (self.inspector.decode)(bytes)?;
         if may_have_loss
-            && let Some(checker) = self.shared.checker.get()
+            && let Some(checker) = self.shared.checker()
             && checker.check_logged(&bytes)?
         {
-            self.shared.fields_ignored.fetch_add(1, Ordering::Relaxed);
+            self.shared.note_ignored_field();
         }
         Ok(command)
     }

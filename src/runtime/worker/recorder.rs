@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use crate::base::blocking::spawn_blocking;
 use crate::base::problem::Problem;
 use crate::equal_states::audit::{
-    AuditDir, Capture, Durability, Past, RecordHead, Replayable, SharedAudit, Standing, Subject,
+    AuditDir, AuditStatus, Capture, Durability, Past, RecordHead, Replayable, SharedAudit, Subject,
 };
 use crate::runtime::shared::Shared;
 use crate::runtime::worker::thread::{on_thread, on_thread_blocking};
@@ -208,7 +208,7 @@ impl Recorder {
         if let Ok(Some((slot, bytes))) = self.files.read(PAST_FILE)
             && let Ok(Some(past)) = postcard::from_bytes(&bytes)
         {
-            self.audit.change(|standing| standing.on_past_found(slot, past));
+            self.audit.change(|status| status.on_past_found(slot, past));
         }
         record
     }
@@ -225,7 +225,7 @@ impl Recorder {
         let program = u64::from_le_bytes(*program);
         let is_of_other_program = program == 0 || program != self.state().program();
         let head = RecordHead { slot, was_confirmed: *was_confirmed == 1, is_of_other_program };
-        let is_replayed = self.audit.change(|standing| standing.on_record_found(head));
+        let is_replayed = self.audit.change(|status| status.on_record_found(head));
         Ok(Some(Stored { slot, is_replayed, record: bytes.slice_ref(record) }))
     }
 
@@ -245,8 +245,8 @@ impl Recorder {
     /// Returns whether there is a state or a past to record.
     pub(crate) fn is_outdated(&self) -> bool {
         let slot = self.state.lock().slot();
-        self.audit.standing(|standing| {
-            (self.is_new(slot) || standing.has_past_to_record(slot)) && standing.may_be_recorded()
+        self.audit.status(|status| {
+            (self.is_new(slot) || status.has_past_to_record(slot)) && status.may_be_recorded()
         })
     }
 
@@ -254,9 +254,9 @@ impl Recorder {
     pub(super) fn new_past(&self) -> Option<NewPast> {
         let slot = self.state().slot();
         let restores = self.restores.load(Ordering::Acquire);
-        self.audit.standing(|standing| {
-            let is_new = standing.has_past_to_record(slot);
-            is_new.then(|| NewPast { slot, restores, past: standing.past().cloned() })
+        self.audit.status(|status| {
+            let is_new = status.has_past_to_record(slot);
+            is_new.then(|| NewPast { slot, restores, past: status.past().cloned() })
         })
     }
 
@@ -277,7 +277,7 @@ impl Recorder {
         }
         let bytes = postcard::to_vec(&new.past).expect("a past is plain data");
         self.files.write(PAST_FILE, new.slot, &[&bytes], durability)?;
-        self.audit.change(|standing| standing.on_past_recorded(new.past.as_ref()));
+        self.audit.change(|status| status.on_past_recorded(new.past.as_ref()));
         Ok(())
     }
 
@@ -315,7 +315,7 @@ impl Recorder {
         durability: Durability,
     ) -> io::Result<()> {
         let is_finished = self.is_finished.lock();
-        if *is_finished || !self.audit.standing(Standing::may_be_recorded) {
+        if *is_finished || !self.audit.status(AuditStatus::may_be_recorded) {
             return Ok(());
         }
 
@@ -324,7 +324,7 @@ impl Recorder {
                 return Err(io::Error::other("the disk is low on space"));
             }
             let program = self.state().program().to_le_bytes();
-            let was_confirmed = [u8::from(self.audit.standing(Standing::is_confirmed))];
+            let was_confirmed = [u8::from(self.audit.status(AuditStatus::is_confirmed))];
             self.files.write(
                 self.file(),
                 slot,

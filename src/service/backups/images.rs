@@ -15,9 +15,9 @@ use tokio::time::timeout;
 
 use super::calls::reply;
 use super::text;
-use crate::low_level::node::control;
+use crate::equal_states::visibility::Use;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::mailbox::OpenSnapshot;
-use crate::runtime::shared::Shared;
 use crate::runtime::snapshot::image::{self, ReadMode};
 use crate::runtime::switch::{CALL_BYTES_MAX, Incoming};
 use crate::service::groups::Groups;
@@ -59,13 +59,10 @@ impl OpenImages {
     }
 }
 
-/// Takes a snapshot and opens it. Returns `None` if the node has applied nothing.
-pub(super) async fn open_snapshot(node: &Shared) -> Result<Option<OpenSnapshot>, String> {
-    if node.is_diverged() {
-        return Err("the replica's state differs from the others'".to_owned());
-    }
-
-    match control::open_image(node).await {
+/// Takes a snapshot of the state as it is, and opens it. Returns `None` if the node has applied nothing.
+pub(super) async fn open_snapshot(node: &NodeAccess) -> Result<Option<OpenSnapshot>, String> {
+    node.refusal(Use::Export).map_or(Ok(()), Err).map_err(text)?;
+    match node.open_image().await {
         Ok(image) => Ok(Some(image)),
         Err(MakeSnapshotError::Nothing) => Ok(None),
         Err(error) => Err(format!("cannot take a snapshot: {error}")),
@@ -79,7 +76,10 @@ pub(super) async fn open_current(
 ) -> Result<Option<OpenSnapshot>, String> {
     let node = groups.node(group).await.map_err(text)?;
     node.barrier().await.map_err(text)?;
-    open_snapshot(&node.shared()).await
+    let node = node.access();
+    let Some(image) = open_snapshot(&node).await? else { return Ok(None) };
+    node.confirm_image(image.meta.slot).await.map_err(text)?;
+    Ok(Some(image))
 }
 
 /// Answers the call that opens a snapshot, and then serves its reads.

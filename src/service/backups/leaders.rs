@@ -17,9 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::calls::{encode, reply};
 use super::{GROUP_ZERO, text};
+use crate::equal_states::visibility::Use;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::mailbox::cuts::{CutRequest, LogEnd};
 use crate::runtime::mailbox::{Control, OpenSnapshot};
-use crate::runtime::shared::Shared;
 use crate::runtime::status::Leadership;
 use crate::runtime::switch::Incoming;
 use crate::service::groups::Groups;
@@ -38,7 +39,7 @@ pub(super) struct Cuts(Mutex<BTreeMap<u64, Held>>);
 /// The groups that this host led when a cut began. Dropping it ends the cut in each.
 struct Held {
     cut: u64,
-    nodes: BTreeMap<GroupId, Arc<Shared>>,
+    nodes: BTreeMap<GroupId, NodeAccess>,
     renewed: Arc<Notify>,
 }
 
@@ -48,8 +49,8 @@ impl Drop for Held {
     }
 }
 
-fn round_of(node: &Shared) -> Option<u64> {
-    let Leadership::Leads(ballot) = *node.leadership.borrow() else { return None };
+fn round_of(node: &NodeAccess) -> Option<u64> {
+    let Leadership::Leads(ballot) = node.leadership() else { return None };
     Some(ballot.round())
 }
 
@@ -59,22 +60,22 @@ pub(super) fn led(groups: &Groups) -> Vec<(GroupId, u64)> {
     zero.into_iter().chain(groups.led()).collect()
 }
 
-fn node_of(groups: &Groups, group: GroupId) -> Option<Arc<Shared>> {
+fn node_of(groups: &Groups, group: GroupId) -> Option<NodeAccess> {
     if group == GROUP_ZERO {
-        return Some(Arc::clone(&groups.hosts));
+        return Some(groups.hosts.clone());
     }
-    Some(groups.running(group)?.shared())
+    Some(groups.running(group)?.access())
 }
 
 /// Sends a request to a driver at once, and returns a future of the answer.
 fn ask_driver<T, F: FnOnce(oneshot::Sender<T>) -> CutRequest>(
-    node: &Arc<Shared>,
+    node: &NodeAccess,
     cut: u64,
     request: F,
 ) -> impl Future<Output = Option<T>> + use<T, F> {
     let (answer, answered) = oneshot::channel();
     node.request(Control::Cut(cut, request(answer)));
-    let node = Arc::clone(node);
+    let node = node.clone();
     async move { node.unless_stopped(answered).await }
 }
 
@@ -126,10 +127,11 @@ impl Cuts {
 
     pub(super) async fn open(&self, cut: u64, group: GroupId) -> Result<OpenSnapshot, String> {
         let node = self.node(cut, group)?;
-        if node.is_diverged() {
-            return Err("the replica's state differs from the others'".to_owned());
-        }
-        ask_driver(&node, cut, CutRequest::Open).await.ok_or("the replica has stopped")?
+        node.refusal(Use::Backup).map_or(Ok(()), Err).map_err(text)?;
+        let opened = ask_driver(&node, cut, CutRequest::Open).await;
+        let image = opened.ok_or("the replica has stopped")??;
+        node.confirm_image(image.meta.slot).await.map_err(text)?;
+        Ok(image)
     }
 
     pub(super) fn renew(&self, cut: u64) {
@@ -140,7 +142,7 @@ impl Cuts {
         self.0.lock().remove(&cut);
     }
 
-    fn node(&self, cut: u64, group: GroupId) -> Result<Arc<Shared>, &'static str> {
+    fn node(&self, cut: u64, group: GroupId) -> Result<NodeAccess, &'static str> {
         self.0.lock().get(&cut).and_then(|held| held.nodes.get(&group).cloned()).ok_or(UNKNOWN_CUT)
     }
 }
@@ -149,7 +151,7 @@ impl Cuts {
 async fn confirm(
     groups: &Arc<Groups>,
     group: GroupId,
-    node: &Shared,
+    node: &NodeAccess,
     end: LogEnd,
 ) -> Result<(), String> {
     let leads = || round_of(node) == Some(end.round);

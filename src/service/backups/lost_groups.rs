@@ -11,7 +11,7 @@ use super::images::open_snapshot;
 use super::layout::founder_format;
 use super::{Backups, down_hosts, running_groups, text};
 use crate::base::blocking::spawn_blocking;
-use crate::operations::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
+use crate::operations::admin::{LeaderContact, LostGroupReport, RecoveryRequest};
 use crate::operations::backup::online::{copy_survivor, create_group};
 use crate::operations::backup::{Backup, Progress};
 use crate::runtime::mailbox::{Control, OpenSnapshot};
@@ -37,14 +37,14 @@ enum Seed {
 
 /// Returns the state of this host's replica, unless it has none that has received any data.
 pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
-    let node = groups.running(group)?.shared();
+    let node = groups.running(group)?.access();
     if node.is_incomplete() {
         return None;
     }
 
     let status = node.status().replica;
     let state = ReplicaState {
-        has_leader: Diagnosis::of(&node).leader == LeaderContact::Connected,
+        has_leader: node.diagnosis().leader == LeaderContact::Connected,
         committed: status.committed,
         uncommitted: status.votes_held + status.values_ahead,
     };
@@ -62,7 +62,7 @@ pub(super) struct Extent {
 }
 
 pub(super) fn extent_here(groups: &Groups, group: GroupId) -> Option<Extent> {
-    let status = groups.running(group)?.shared().status();
+    let status = groups.running(group)?.access().status();
     let arriving = arriving_slot(status.snapshots.receiving, &status.replica.connected_peers);
     Some(Extent {
         trimmed: status.replica.trimmed,
@@ -94,14 +94,14 @@ struct HostReports {
 /// Returns the groups whose state on this host is damaged or incomplete.
 pub(super) fn unusable_here(groups: &Groups) -> BTreeSet<GroupId> {
     let mut all: BTreeSet<_> = groups.catalog().entries().map(|(group, _)| group).collect();
-    all.retain(|group| groups.running(*group).is_some_and(|node| node.shared().is_incomplete()));
+    all.retain(|group| groups.running(*group).is_some_and(|node| node.access().is_incomplete()));
     &all | &groups.damaged_groups()
 }
 
 /// Returns the last voters of each group whose replica on this host has no leader.
 pub(super) fn last_voters_here(groups: &Groups) -> Vec<(GroupId, Voters)> {
     let all: Vec<_> = groups.catalog().entries().map(|(group, _)| group).collect();
-    let last_voters = |group| Diagnosis::of(&groups.running(group)?.shared()).last_voters;
+    let last_voters = |group| groups.running(group)?.access().diagnosis().last_voters;
     all.into_iter().filter_map(|group| Some((group, last_voters(group)?))).collect()
 }
 
@@ -351,8 +351,8 @@ pub(super) async fn replace_with_survivor(
 ) -> Result<GroupId, String> {
     let node = running_groups(&backups.state)?.running(group).ok_or("the replica has stopped")?;
     // A durable state or its record may be ahead of the prefix, and no leader can confirm the rest.
-    node.shared().request(Control::CommitApplied);
-    let snapshot = open_snapshot(&node.shared()).await.map_err(|error| {
+    node.access().request(Control::CommitApplied);
+    let snapshot = open_snapshot(&node.access()).await.map_err(|error| {
         format!("{error}; if that lasts, stop all hosts and use `paxosctl recover`")
     })?;
     replace(backups, group, Seed::Survivor(snapshot)).await

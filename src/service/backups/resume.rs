@@ -149,7 +149,7 @@ impl Restoring {
 
         // The main group may have a long log to replay.
         while running.barrier().await.is_err_and(|error| error.is_retryable())
-            && running.shared().stopped.borrow().is_none()
+            && running.access().stop_reason().is_none()
         {
             sleep(POLL_PAUSE).await;
         }

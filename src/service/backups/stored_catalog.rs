@@ -61,7 +61,7 @@ pub(super) async fn read_dedicated(
     let replayed = running.barrier().await;
     groups.host.shutdown().await;
     replayed.map_err(text)?;
-    Ok((groups.into_catalog(), running.shared().level().machine))
+    Ok((groups.into_catalog(), running.access().level().machine))
 }
 
 struct EmbeddedReader {

@@ -4,7 +4,6 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -202,7 +201,7 @@ impl Job<'_> {
 
     /// Returns the groups whose state machine has a state directory.
     fn on_disk(&self, layout: &Layout) -> Vec<GroupId> {
-        let main = self.groups.hosts.has_state_dir.load(Ordering::Relaxed).then_some(GROUP_ZERO);
+        let main = self.groups.hosts.has_state_dir().then_some(GROUP_ZERO);
         let is_on_disk =
             |name: &str| self.groups.kinds.kind(name).is_ok_and(|kind| kind.is_on_disk);
         let created = layout.groups.iter().filter(|spec| is_on_disk(&spec.kind));

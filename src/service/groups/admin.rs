@@ -40,13 +40,13 @@ fn report(placement: Placement, node: Option<Started>) -> GroupReport {
         stopped: None,
     };
 
-    match node.map(|node| node.map(|node| node.shared())) {
-        Some(Ok(shared)) => {
-            let ballot = shared.events.borrow().leader;
-            report.ballot = ballot.map(|of| Ballot::new(of.round(), shared.host_of(of.leader())));
-            report.applied = shared.applied();
-            report.quiescent = shared.published(|published| published.is_quiescent);
-            report.stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);
+    match node.map(|node| node.map(|node| node.access())) {
+        Some(Ok(access)) => {
+            let ballot = access.events().leader;
+            report.ballot = ballot.map(|of| Ballot::new(of.round(), access.host_of(of.leader())));
+            report.applied = access.applied();
+            report.quiescent = access.published(|published| published.is_quiescent);
+            report.stopped = access.stop_reason().as_ref().map(ToString::to_string);
         }
         Some(Err(error)) => report.stopped = Some(error.to_string()),
         None => {}

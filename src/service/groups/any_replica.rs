@@ -2,26 +2,23 @@
 //! compiled once instead of for each application.
 
 use core::any::Any;
+use core::ops::Deref;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use paxos_core::ids::Slot;
-use paxos_core::membership::Membership;
-use tokio::sync::watch;
 
+use crate::low_level::node::access::NodeAccess;
 use crate::low_level::node::client::Client;
 use crate::low_level::node::{Node, NodeIdentity};
 use crate::operations::admin::{Forward, Handler};
-use crate::runtime::shared::Shared;
-use crate::runtime::status::{Leadership, NodeEventState, NodeStatus};
 use crate::types::error::{ClientError, StopReason};
 use crate::types::machine::StateMachine;
 
-/// The replica, once it runs. Its methods are those of [`Node`] and [`Client`].
+/// The replica, once it runs. It dereferences to its [`NodeAccess`].
 pub(crate) struct AnyReplica {
     pub(crate) identity: NodeIdentity,
-    shared: Arc<Shared>,
+    access: NodeAccess,
     handles: Box<dyn AnyHandles>,
 }
 
@@ -52,12 +49,20 @@ impl<M: StateMachine> AnyHandles for Handles<M> {
     }
 }
 
+impl Deref for AnyReplica {
+    type Target = NodeAccess;
+
+    fn deref(&self) -> &NodeAccess {
+        &self.access
+    }
+}
+
 impl AnyReplica {
     pub(crate) fn new<M: StateMachine>(node: Arc<Node<M>>) -> Self {
         let client = node.client();
         Self {
             identity: node.identity,
-            shared: node.shared(),
+            access: node.access(),
             handles: Box::new(Handles { node, client }),
         }
     }
@@ -67,28 +72,8 @@ impl AnyReplica {
         handles.downcast_ref().expect("a `Service<M>` runs a replica of `M`")
     }
 
-    pub(crate) fn shared(&self) -> Arc<Shared> {
-        Arc::clone(&self.shared)
-    }
-
-    pub(crate) fn status(&self) -> NodeStatus {
-        self.shared.status()
-    }
-
-    pub(crate) fn membership(&self) -> Membership {
-        self.shared.membership()
-    }
-
-    pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
-        self.shared.memberships()
-    }
-
-    pub(crate) fn watch(&self) -> watch::Receiver<NodeEventState> {
-        self.shared.events.subscribe()
-    }
-
-    pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.leadership.subscribe()
+    pub(crate) fn access(&self) -> NodeAccess {
+        self.access.clone()
     }
 
     pub(crate) async fn barrier(&self) -> Result<(), ClientError> {

@@ -18,8 +18,8 @@ impl Groups {
     /// Returns the groups whose state on this host is damaged, as a whole or in a part that no peer has.
     pub(crate) fn groups_with_damage(&self) -> BTreeSet<GroupId> {
         let mut groups = self.damaged_groups();
-        for (identity, shared) in self.host.started() {
-            groups.extend(is_beyond_repair(&shared).then_some(identity.group));
+        for (identity, access) in self.host.nodes() {
+            groups.extend(is_beyond_repair(&access).then_some(identity.group));
         }
         groups
     }

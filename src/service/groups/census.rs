@@ -13,7 +13,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use tokio::time::{sleep, timeout};
 
-use crate::runtime::shared::Shared;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::switch::{CallError, Incoming};
 use crate::service::control::calls;
 use crate::service::groups::Groups;
@@ -35,8 +35,8 @@ impl Census {
     }
 }
 
-fn can_vote(node: &Shared) -> bool {
-    let has_stopped = node.stopped.borrow().is_some();
+fn can_vote(node: &NodeAccess) -> bool {
+    let has_stopped = node.stop_reason().is_some();
     // Such a replica votes, but must not be the reason why an intact one may leave.
     let lacks_data = node.is_incomplete();
     !has_stopped && !lacks_data && node.published(|published| published.status.repairing.is_none())
@@ -84,7 +84,7 @@ impl Groups {
 
         let mut reply = Vec::new();
         for (group, node) in self.replicas() {
-            if matches!(node, Some(Ok(node)) if can_vote(&node.shared())) {
+            if matches!(node, Some(Ok(node)) if can_vote(&node.access())) {
                 reply.extend(group.number().to_le_bytes());
             }
         }

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot};
 
 use crate::low_level::node::Node;
+use crate::low_level::node::access::NodeAccess;
 use crate::low_level::node::client::Client;
-use crate::runtime::shared::Shared;
 use crate::service::groups::catalog_log::{CatalogLog, Outcome};
 use crate::service::groups::error::numbers;
 use crate::service::groups::{Catalog, Command, GroupError};
@@ -103,12 +103,12 @@ impl Drop for Registration<'_> {
 pub(crate) struct MainLog<M: StateMachine> {
     catalog: Arc<EmbeddedCatalog>,
     client: Client<M>,
-    shared: Arc<Shared>,
+    access: NodeAccess,
 }
 
 impl<M: StateMachine> MainLog<M> {
     pub(crate) fn new(node: &Node<M>, catalog: Arc<EmbeddedCatalog>) -> Self {
-        Self { catalog, client: node.client(), shared: node.shared() }
+        Self { catalog, client: node.client(), access: node.access() }
     }
 }
 
@@ -118,8 +118,8 @@ fn entry_of(catalog: &EmbeddedCatalog, number: u64, command: Command) -> Bytes {
 }
 
 /// Requires that every member has announced support for the catalog. Rule U1.
-fn check_members(shared: &Shared) -> Result<(), GroupError> {
-    let mut lacking = shared.published(|published| published.levels.clone());
+fn check_members(access: &NodeAccess) -> Result<(), GroupError> {
+    let mut lacking = access.published(|published| published.levels.clone());
     lacking.retain(|(_, known)| known.is_none_or(|known| known.library < catalog::LEVEL));
     if lacking.is_empty() {
         return Ok(());
@@ -136,7 +136,7 @@ fn check_members(shared: &Shared) -> Result<(), GroupError> {
 #[async_trait]
 impl<M: StateMachine> CatalogLog for MainLog<M> {
     fn is_enabled(&self) -> bool {
-        self.shared.level().library >= catalog::LEVEL
+        self.access.level().library >= catalog::LEVEL
     }
 
     async fn enable(&self) -> Result<(), GroupError> {
@@ -147,7 +147,7 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
             return Ok(());
         }
 
-        check_members(&self.shared)?;
+        check_members(&self.access)?;
         let level = Level { library: catalog::LEVEL, machine: 0 };
         let raised = self.client.execute_control(CommandKind::Raise { level }).await;
         raised.map(drop).map_err(GroupError::unavailable)

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use paxos_core::ids::{GroupId, Slot};
 
 use crate::base::floor::floor_at;
-use crate::runtime::shared::Shared;
+use crate::low_level::node::access::NodeAccess;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::{Command, GroupError, GroupSpec, Groups, RestoreStep};
 
@@ -64,10 +64,10 @@ pub(super) struct Growth {
 
 impl Growth {
     /// Returns `None` unless the replica is new, and its group in a restored cluster still lacks voters.
-    pub(super) fn of(groups: &Weak<Groups>, node: &Shared) -> Option<Self> {
+    pub(super) fn of(groups: &Weak<Groups>, node: &NodeAccess) -> Option<Self> {
         let group = node.published(|published| published.group);
         let growth = Self { groups: Weak::clone(groups), group };
-        let is_new = node.committed_at_start == Slot::ZERO && groups.upgrade()?.is_restored();
+        let is_new = node.committed_at_start() == Slot::ZERO && groups.upgrade()?.is_restored();
         (is_new && !growth.is_complete()).then_some(growth)
     }
 
@@ -81,13 +81,13 @@ impl Growth {
     }
 
     /// Returns whether the founder's vote alone can choose a value, although it should not.
-    pub(super) fn is_alone(&self, node: &Shared) -> bool {
+    pub(super) fn is_alone(&self, node: &NodeAccess) -> bool {
         let has_one_voter = node.memberships().iter().any(|(_, known)| known.voters().len() == 1);
         has_one_voter && self.read(|entry| entry.target.len() > 1) == Some(true)
     }
 
     /// Returns whether each host that should have a replica is a member.
-    pub(super) fn has_all_members(&self, node: &Shared) -> bool {
+    pub(super) fn has_all_members(&self, node: &NodeAccess) -> bool {
         let hosts: Vec<_> =
             node.membership().members().map(|member| node.host_of(member.id)).collect();
         self.read(|entry| entry.target.iter().all(|host| hosts.contains(host))).unwrap_or(true)

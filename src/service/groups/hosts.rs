@@ -39,7 +39,7 @@ impl Groups {
             while leads(&self.hosts) && self.report_hosts().await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
-            self.hosts.roles_changed.notified().await;
+            self.hosts.roles_changed().notified().await;
         }
     }
 

@@ -19,9 +19,9 @@ use crate::app::feed::Selection;
 use crate::app::{App, Query, QueryHandler, Replicated};
 use crate::low_level::host::{GroupBuilder, Host};
 use crate::low_level::node::Node;
+use crate::low_level::node::access::NodeAccess;
 use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
 use crate::operations::admin::Handler;
-use crate::runtime::shared::Shared;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{Groups, auto_raise, first_level};
 use crate::service::types::{AppType, GroupType};
@@ -32,7 +32,7 @@ use crate::types::machine::StateMachine;
 
 /// A node whose state machine may be of any type.
 pub(crate) trait AnyNode: Any + Send + Sync {
-    fn shared(&self) -> Arc<Shared>;
+    fn access(&self) -> NodeAccess;
     fn handler(&self) -> Handler;
     fn raise_to_first_level(&self, is_first_start: bool, groups: Weak<Groups>);
     fn raise_automatically(&self);
@@ -42,8 +42,8 @@ pub(crate) trait AnyNode: Any + Send + Sync {
 }
 
 impl<M: StateMachine> AnyNode for Node<M> {
-    fn shared(&self) -> Arc<Shared> {
-        Self::shared(self)
+    fn access(&self) -> NodeAccess {
+        Self::access(self)
     }
 
     fn raise_to_first_level(&self, is_first_start: bool, groups: Weak<Groups>) {

@@ -135,7 +135,7 @@ async fn start_catalog(
 
     let log = Box::new(DedicatedLog::new(&node));
     let dir = StateDir::of(settings, host, GroupId::default(), host.id());
-    let zero = GroupZero { shared: node.shared(), main: None, dir, catalog, log };
+    let zero = GroupZero { access: node.access(), main: None, dir, catalog, log };
     Ok((AnyReplica::new(Arc::new(node)), zero))
 }
 
@@ -199,7 +199,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
         }
 
         let zero = GroupZero {
-            shared: node.shared(),
+            access: node.access(),
             main: Some(node.clone()),
             dir,
             catalog: Arc::clone(&catalog.state),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, ReplicaId};
 
-use crate::runtime::shared::{Shared, Transition};
+use crate::low_level::node::access::{NodeAccess, Transition};
 use crate::runtime::status::Leadership;
 use crate::service::groups::{GroupError, Groups, Kind};
 
@@ -38,7 +38,7 @@ impl Groups {
     /// Returns the created groups that this host leads, in ascending order, with their rounds.
     pub(crate) fn led(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.replicas().into_iter().filter_map(|(group, node)| {
-            let leadership = *node?.ok()?.shared().leadership.borrow();
+            let leadership = node?.ok()?.access().leadership();
             let Leadership::Leads(ballot) = leadership else { return None };
             Some((group, ballot.round()))
         })
@@ -50,7 +50,7 @@ impl Groups {
     }
 
     /// Records whether the local replica is joining or leaving, according to its group or the catalog.
-    pub(super) fn note_transition(&self, group: GroupId, node: &Shared) {
+    pub(super) fn note_transition(&self, group: GroupId, node: &NodeAccess) {
         let host = self.host.id();
         let own = node.published(|published| published.status.replica);
         let membership = node.membership();

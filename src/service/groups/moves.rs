@@ -16,8 +16,7 @@ use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
-use crate::low_level::node::control::{reconfigure_from, transfer};
-use crate::runtime::shared::Shared;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::status::Leadership;
 use crate::service::groups::{Command, Groups};
 
@@ -32,15 +31,15 @@ enum Step {
 }
 
 /// Returns a node's membership, if it is in effect and no earlier one is needed.
-pub(super) fn settled(node: &Shared) -> Option<Arc<Membership>> {
+pub(super) fn settled(node: &NodeAccess) -> Option<Arc<Membership>> {
     node.published(|published| match &published.memberships[..] {
         [(Some(_), only)] => Some(Arc::clone(only)),
         _ => None,
     })
 }
 
-pub(super) fn leads(node: &Shared) -> bool {
-    matches!(*node.leadership.borrow(), Leadership::Leads(_))
+pub(super) fn leads(node: &NodeAccess) -> bool {
+    matches!(node.leadership(), Leadership::Leads(_))
 }
 
 /// Returns the next change toward `target`. There is none while a wanted voter is catching up.
@@ -63,25 +62,25 @@ impl Groups {
     /// Gives away the main group's leadership whenever a drained host has it. Other groups do that
     /// by their priorities. Runs until it is cancelled.
     pub(crate) async fn keep_main_group_drained(self: Arc<Self>) {
-        let mut leadership = self.hosts.leadership.subscribe();
+        let mut leadership = self.hosts.watch_leadership();
         loop {
             tokio::select! {
                 Ok(()) = leadership.changed() => {}
-                () = self.hosts.drained.notified() => {}
+                () = self.hosts.drained().notified() => {}
             }
 
             // The drain makes the first attempts itself, and reports their outcome.
             sleep(self.settings.config.heartbeat_interval).await;
             while self.host.is_draining() && leads(&self.hosts) {
                 // A failed transfer is tried again.
-                let _ = transfer(&self.hosts, None).await;
+                let _ = self.hosts.transfer(None).await;
                 sleep(self.settings.config.election_timeout).await;
             }
         }
     }
 
     /// Does the next step for a group, if this host leads it and one is due. Retries until then.
-    pub(super) async fn advance_move(self: &Arc<Self>, group: GroupId, node: &Shared) {
+    pub(super) async fn advance_move(self: &Arc<Self>, group: GroupId, node: &NodeAccess) {
         let mut failures = 0;
         while self.next_step(group, node).is_some() {
             let Err(error) = self.try_step(group, node).await else { return };
@@ -93,9 +92,9 @@ impl Groups {
         }
     }
 
-    fn next_step(&self, group: GroupId, node: &Shared) -> Option<(Arc<Membership>, Step)> {
+    fn next_step(&self, group: GroupId, node: &NodeAccess) -> Option<(Arc<Membership>, Step)> {
         let membership = settled(node).filter(|_| leads(node))?;
-        let is_alone = node.level_hold.is_set() && membership.voters().len() == 1;
+        let is_alone = node.level_hold().is_set() && membership.voters().len() == 1;
         let unreachable = is_alone.then(|| self.unreachable_hosts());
         let catalog = self.catalog();
         let entry = catalog.entry(group).ok()?;
@@ -104,7 +103,7 @@ impl Groups {
             core::cmp::Ordering::Equal => {
                 let mut target = entry.target.clone();
                 // A founder that is removed could not raise the group to its first level.
-                if node.level_hold.is_set() {
+                if node.level_hold().is_set() {
                     target.extend(entry.voters());
                 }
                 // Commands wait for a second voter, so a dead joiner must not keep a live one out.
@@ -121,7 +120,7 @@ impl Groups {
         Some((membership, step))
     }
 
-    async fn try_step(self: &Arc<Self>, group: GroupId, node: &Shared) -> Result<(), String> {
+    async fn try_step(self: &Arc<Self>, group: GroupId, node: &NodeAccess) -> Result<(), String> {
         let _permit = self.moves.acquire().await;
         match self.next_step(group, node) {
             None => Ok(()),
@@ -139,7 +138,7 @@ impl Groups {
                             .to_owned(),
                     );
                 }
-                let changing = reconfigure_from(node, change, Some(membership.epoch()));
+                let changing = node.reconfigure_from(change, Some(membership.epoch()));
                 let changed = timeout(self.hosts.request_timeout(), changing).await;
                 changed.map_err(|_| "timed out")?.map(drop).map_err(|error| error.to_string())
             }

@@ -12,12 +12,11 @@ use crate::service::protocol::own_report::TROUBLED_GROUPS_MAX;
 impl Groups {
     /// Returns the number of this host's replicas beside group 0, and of those that lead.
     pub(crate) fn share(&self) -> (usize, usize) {
-        let mut started = self.host.started();
+        let mut started = self.host.nodes();
         started.retain(|(identity, _)| identity.group != GroupId::default());
 
-        let leaders = started
-            .iter()
-            .filter(|(_, shared)| matches!(*shared.leadership.borrow(), Leadership::Leads(_)));
+        let leaders =
+            started.iter().filter(|(_, node)| matches!(node.leadership(), Leadership::Leads(_)));
         (started.len(), leaders.count())
     }
 

@@ -20,7 +20,6 @@ use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::base::problem::Problem;
-use crate::low_level::node::control::reconfigure_from;
 use crate::runtime::switch::Incoming;
 use crate::service::control::calls;
 use crate::service::groups::Groups;
@@ -83,7 +82,7 @@ impl Groups {
     async fn remove_replica_of(&self, caller: ReplicaId, mut request: Bytes) -> Option<()> {
         let group = GroupId::new(request.try_get_u64_le().ok()?);
         let replica = ReplicaId::new(request.try_get_u16_le().ok()?);
-        let node = self.running(group)?.shared();
+        let node = self.running(group)?.access();
         let membership = settled(&node).filter(|_| leads(&node))?;
         membership.members().find(|member| member.id == replica && host_of(member) == caller)?;
 
@@ -93,6 +92,6 @@ impl Groups {
         if node.drops_needed_member(&next) {
             return None;
         }
-        reconfigure_from(&node, Change::Remove(replica), Some(listed)).await.ok().map(drop)
+        node.reconfigure_from(Change::Remove(replica), Some(listed)).await.ok().map(drop)
     }
 }

@@ -34,7 +34,7 @@ impl Groups {
                 self.repair(&mut presence).await
             } else {
                 presence = Presence::default();
-                self.hosts.problems.clear(PAUSED);
+                self.hosts.problems().clear(PAUSED);
                 self.register().await
             };
             if let Err(error) = outcome {
@@ -78,10 +78,10 @@ impl Groups {
                 numbers(unreachable)
             );
             let remedy = "start them, or run `paxosctl decommission` for those that are gone";
-            self.hosts.problems.report(Problem::warning(PAUSED, cause, remedy));
+            self.hosts.problems().report(Problem::warning(PAUSED, cause, remedy));
             return Ok(());
         }
-        self.hosts.problems.clear(PAUSED);
+        self.hosts.problems().clear(PAUSED);
 
         for &host in overdue.iter().filter(|host| !dead.contains(host)) {
             self.execute(Command::Roster(RosterChange::Dead { host, is_dead: true })).await?;

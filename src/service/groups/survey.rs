@@ -102,7 +102,7 @@ pub(super) fn diagnose(
 ) -> Option<Diagnosis> {
     let index = replicas.binary_search_by_key(&group, |(group, _)| *group).ok()?;
     Some(match replicas[index].1.as_ref()? {
-        Ok(node) => Diagnosis::within(&node.shared(), network),
+        Ok(node) => node.access().diagnosis_within(network),
         Err(GroupError::Failed { reason, .. }) => {
             Diagnosis::of_stopped(format!("it could not start: {reason}"))
         }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::app::App;
 use crate::low_level::node::Node;
-use crate::operations::admin::{Diagnosis, LeaderContact};
+use crate::operations::admin::LeaderContact;
 use crate::runtime::status::Leadership;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
 use crate::service::handles::host_service::HostService;
@@ -194,7 +194,7 @@ impl HostService {
     pub fn is_caught_up(&self, group: GroupId) -> bool {
         let node =
             self.parts.state.groups.get().and_then(|groups| groups.running(self.current_id(group)));
-        node.map(|node| Diagnosis::of(&node.shared()))
+        node.map(|node| node.access().diagnosis())
             .is_some_and(|replica| replica.is_caught_up && replica.leader != LeaderContact::Lost)
     }
 
@@ -219,7 +219,7 @@ impl HostService {
     fn leadership(&self, group: GroupId) -> Leadership {
         let node =
             self.parts.state.groups.get().and_then(|groups| groups.running(self.current_id(group)));
-        node.map_or_default(|node| *node.shared().leadership.borrow())
+        node.map_or_default(|node| node.access().leadership())
     }
 
     /// Waits until this host is a member, for at most the request timeout.

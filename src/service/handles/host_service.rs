@@ -19,7 +19,6 @@ use crate::service::backups::Dump;
 use crate::service::control::calls;
 use crate::service::error::{OperationError, ServiceError};
 use crate::service::gossip::HostInfo;
-use crate::service::groups::any_replica::AnyReplica;
 use crate::service::lifecycle::runner::AbortOnDrop;
 use crate::service::membership::{decommission, forward};
 use crate::service::routing::gateway;
@@ -88,17 +87,17 @@ impl HostService {
 
     /// Returns this host's [shortage](crate::Node::shortage), if it has one.
     pub fn shortage(&self) -> Option<Shortage> {
-        self.parts.state.node()?.shared().shortage()
+        self.parts.state.node()?.access().shortage()
     }
 
     /// Returns the memory that the states take, and its limits, once the host is a member.
     pub fn memory_usage(&self) -> Option<MemoryUsage> {
-        Some(self.parts.state.node()?.shared().meters.memory.usage())
+        Some(self.parts.state.node()?.access().meters().memory.usage())
     }
 
     /// Returns whether this host's disk is [low](crate::Node::is_disk_low).
     pub fn is_disk_low(&self) -> bool {
-        self.parts.state.node().is_some_and(|node| node.shared().is_disk_low())
+        self.parts.state.node().is_some_and(|node| node.access().is_disk_low())
     }
 
     /// Returns the factor by which a slow network or disk has stretched the request timeout, rounded
@@ -185,7 +184,7 @@ impl HostService {
 
     /// Returns the ids and addresses of all hosts, once this one is a member.
     pub fn hosts(&self) -> Option<Membership> {
-        self.parts.state.node().map(AnyReplica::membership)
+        self.parts.state.node().map(|node| node.membership())
     }
 
     /// Returns the level of group 0, as far as this host has applied its log. Every host supports it.
@@ -193,7 +192,7 @@ impl HostService {
     /// A new cluster starts at the [`crate::Kinds::level`] that all its founders support. After an
     /// upgrade, `paxosctl raise` raises it, and a release with a lower one no longer starts.
     pub fn level(&self) -> u32 {
-        self.parts.state.node().map_or(0, |node| node.shared().level().machine)
+        self.parts.state.node().map_or(0, |node| node.access().level().machine)
     }
 
     /// Removes a host from the cluster. It stops, and its replicas are rebuilt on the others in the

@@ -2,7 +2,7 @@
 
 use tokio::time::{sleep, timeout};
 
-use crate::equal_states::audit::Subject;
+use crate::equal_states::visibility::Use;
 use crate::service::backups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::state::{POLL_PAUSE, Phase, State};
@@ -24,7 +24,7 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
     {
         sleep(POLL_PAUSE).await;
     }
-    node.shared().level_hold.wait(|| false).await;
+    node.access().level_hold().wait(|| false).await;
     if let Some(groups) = state.catalog_groups() {
         groups.wait_until_caught_up().await;
     }
@@ -38,14 +38,13 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
 /// Waits until a majority has confirmed an app's state that was rebuilt by replaying commands, which
 /// may have had another effect this time. Tables pass no barrier before their comparison.
 async fn wait_for_comparison(node: &AnyReplica) {
-    let shared = node.shared();
-    let is_app = shared.audit.get().is_some_and(|audit| audit.subject == Subject::App);
-    let is_compared = is_app && node.membership().members().count() > 1;
-    if !is_compared || shared.metrics().commands_applied == 0 {
+    let access = node.access();
+    let is_compared = access.is_audited_app() && node.membership().members().count() > 1;
+    if !is_compared || access.meters().commands_applied.get() == 0 {
         return;
     }
 
-    while node.status().comparison.confirmed.is_none() && !shared.is_diverged() {
+    while node.status().comparison.confirmed.is_none() && !access.refuses(Use::Read) {
         sleep(POLL_PAUSE).await;
     }
 }

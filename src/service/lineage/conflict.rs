@@ -1,6 +1,5 @@
 //! Stops a node that has lost to another cluster, or to another process with its identity.
 
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use futures::future::join_all;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::time::timeout;
 
-use crate::runtime::shared::{LINKS_KEPT, Shared};
+use crate::low_level::node::access::{LINKS_KEPT, NodeAccess};
 use crate::service::blocking::blocking;
 use crate::service::control::{exchange, network};
 use crate::service::directory::Directory;
@@ -96,7 +95,7 @@ pub(crate) async fn concede(
     let connected = state.connected();
     let mut replicas = Vec::new();
     if let Some(groups) = state.groups.get() {
-        replicas.extend(groups.host.started().into_iter().map(|(_, shared)| shared));
+        replicas.extend(groups.host.nodes().into_iter().map(|(_, access)| access));
         groups.close();
         groups.host.abort();
     }
@@ -145,20 +144,19 @@ pub(crate) async fn concede(
 async fn report_idle_stop(
     state: &State,
     dialer: &ControlEndpoint,
-    replicas: &[Arc<Shared>],
+    replicas: &[NodeAccess],
     winner: String,
 ) -> Option<()> {
     let groups = state.groups.get()?;
     groups.host.stopped().await;
 
-    let links = groups.hosts.links_so_far.lock().clone();
+    let links = groups.hosts.links_so_far();
     dialer.first_lookup(&winner).await;
     let recovered = exchange::describe(dialer, &winner, None).await.ok()?;
     let recovered_at = millis_of_floor(recovered.lineage()?.round_floor);
     // Only the log's clock shows what an earlier process may have taken.
-    let is_idle = |shared: &Arc<Shared>| {
-        !shared.has_taken_commands.load(Ordering::Relaxed)
-            && shared.clock_at_start.load(Ordering::Relaxed) <= recovered_at
+    let is_idle = |access: &NodeAccess| {
+        !access.has_taken_commands() && access.clock_at_start().millis() <= recovered_at
     };
     if !replicas.iter().chain([&groups.hosts]).all(is_idle) || links.len() >= LINKS_KEPT {
         return None;

@@ -1,7 +1,6 @@
 //! A member's dealings with other clusters: it reports them, refuses requests or stops, and shares
 //! and delivers its own cluster's orders.
 
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -18,7 +17,7 @@ use crate::service::lineage::conflict::Conflict;
 use crate::service::lineage::contest::{order_after_meeting, with_earlier_meetings};
 use crate::service::lineage::verdict::{Verdict, judge};
 use crate::service::lineage::{Disputes, tokens};
-use crate::service::protocol::description::{Description, Round, Standing, answers};
+use crate::service::protocol::description::{Description, NodeState, Round, answers};
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::Rival;
 use crate::service::state::State;
@@ -105,7 +104,7 @@ pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description,
     disputes.note_rival(node);
 
     let mut own = state.describe();
-    let Standing::Member(view) = &mut own.standing else { return };
+    let NodeState::Member(view) = &mut own.node_state else { return };
     view.membership = disputes.note_membership(&view.membership);
     let own_cluster = view.cluster;
 
@@ -170,8 +169,8 @@ pub(crate) async fn enforce_contest(disputes: &Disputes, own: ClusterId) {
 
     let Some((rival, until)) = state.discovery.known().contest.clone() else { return };
     let is_contested = until > Instant::now();
-    for (_, shared) in state.groups.get().iter().flat_map(|groups| groups.host.started()) {
-        shared.is_suspended.store(is_contested, Ordering::SeqCst);
+    for (_, node) in state.groups.get().iter().flat_map(|groups| groups.host.nodes()) {
+        node.set_rival(is_contested);
     }
 
     if is_contested {

@@ -9,7 +9,7 @@ use crate::base::floor::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::service::lineage::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
 use crate::service::lineage::verdict::Verdict::{self, Continue, Obey, Refuse, Yield};
 use crate::service::lineage::verdict::{is_outdated_contact, judge};
-use crate::service::protocol::description::{Description, Round, Standing, View};
+use crate::service::protocol::description::{Description, NodeState, Round, View};
 use crate::service::protocol::orders::{Lineage, Order, Sighting};
 use crate::service::protocol::profile::{Origin, Profile, Source};
 
@@ -94,7 +94,7 @@ impl Cluster {
             key,
             codec: "cbor".into(),
             is_host: false,
-            standing: Standing::Member(view),
+            node_state: NodeState::Member(view),
             profile: Some(profile),
         }
     }
@@ -160,7 +160,7 @@ fn restore_binds_in_the_place_of_a_voter_that_a_standby_has_replaced() {
     let view = leader.view().unwrap().clone();
     let demoted = Member { addresses: addresses("a"), ..Member::new(ReplicaId::new(9)) };
     let membership = view.membership.changed(Change::AddObserver(demoted)).unwrap();
-    leader.standing = Standing::Member(View { membership, ..view });
+    leader.node_state = NodeState::Member(View { membership, ..view });
 
     // A drill on a machine that never voted stops nothing.
     for (old_voters, verdict) in [("abc", Obey), ("bcd", Continue)] {
@@ -290,7 +290,7 @@ fn lineage_of(node: &mut Description) -> &mut Lineage {
 fn unstarted(cluster: &Cluster) -> Description {
     let mut node = cluster.first();
     node.profile.as_mut().unwrap().is_unstarted = true;
-    node.standing = Standing::Member(View { leader: None, ..node.view().unwrap().clone() });
+    node.node_state = NodeState::Member(View { leader: None, ..node.view().unwrap().clone() });
     node
 }
 
@@ -299,8 +299,8 @@ fn restored(id: u8, host: &'static str) -> Description {
 }
 
 fn empty(host: &'static str) -> Description {
-    let standing = Standing::Empty { founders: Vec::new(), has_waited: true, contact: None };
-    Description { standing, ..Cluster::founded(0, host, host, "abc").first() }
+    let node_state = NodeState::Empty { founders: Vec::new(), has_waited: true, contact: None };
+    Description { node_state, ..Cluster::founded(0, host, host, "abc").first() }
 }
 
 /// Runs one round of `own`, in which `others` answer and record it.

@@ -8,8 +8,8 @@ use paxos_env::time;
 use tokio::time::sleep;
 
 use crate::base::floor::{ROUND_FLOOR_MIN, next_round_floor};
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::mailbox::Control;
-use crate::runtime::shared::Shared;
 use crate::runtime::status::Leadership;
 use crate::service::protocol::profile::wall_millis;
 use crate::service::state::State;
@@ -39,7 +39,7 @@ fn is_successor(state: &State, group: GroupId) -> bool {
 }
 
 /// Asks a leader to campaign again above `floor`, and gives it a moment.
-pub(crate) async fn raise(node: &Shared, floor: u64) {
+pub(crate) async fn raise(node: &NodeAccess, floor: u64) {
     node.request(Control::RaiseRound(floor));
     sleep(RAISE_PAUSE).await;
 }

@@ -11,7 +11,6 @@ use paxos_transport_quic::Caller;
 use tokio::time::{Instant, sleep};
 
 use crate::base::problem::Problem;
-use crate::low_level::node::control;
 use crate::service::control::{exchange, peers};
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
@@ -310,7 +309,8 @@ pub(crate) async fn record(
     address: &str,
 ) -> Result<(), OperationError> {
     let based_on = Some(view.membership.epoch());
-    control::reconfigure_from(&node.shared(), address_change(member, address), based_on)
+    node.access()
+        .reconfigure_from(address_change(member, address), based_on)
         .await
         .map_err(forward::change_error)?;
 

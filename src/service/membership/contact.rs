@@ -20,7 +20,7 @@ use crate::service::lineage::conflict::{self, Conflict};
 use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
 use crate::service::membership::{Members, newcomers, plan, transports};
 use crate::service::protocol::addresses::{has_address, is_same};
-use crate::service::protocol::description::{Description, Round, Standing, View};
+use crate::service::protocol::description::{Description, NodeState, Round, View};
 use crate::service::state::State;
 
 /// How often the member checks which others it is connected to.
@@ -183,7 +183,7 @@ async fn examine(
     let state = &members.state;
     let own = state.describe();
     // Restored nodes that list only one empty peer can meet only through it.
-    if let Standing::Empty { contact: Some(contact), .. } = &node.standing
+    if let NodeState::Empty { contact: Some(contact), .. } = &node.node_state
         && own.view().is_some_and(|view| view.voter_count() == 1 && !view.has_address(contact))
     {
         rivals.insert(state.spell(contact), Instant::now() + RIVAL_MEMORY);

@@ -77,7 +77,7 @@ fn was_never_member(membership: &Membership, id: ReplicaId) -> bool {
 
 /// Returns those of `hosts` whose removal has not taken effect.
 fn members(groups: &Groups, hosts: &[ReplicaId]) -> Result<BTreeSet<ReplicaId>, OperationError> {
-    let stopped = groups.hosts.stopped.borrow().clone();
+    let stopped = groups.hosts.stop_reason().clone();
     let memberships = groups.hosts.memberships();
     let mut members: BTreeSet<_> = hosts.iter().copied().collect();
     members.retain(|host| memberships.iter().any(|(_, membership)| membership.contains(*host)));

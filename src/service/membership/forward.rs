@@ -8,7 +8,6 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::output::Halt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::low_level::node::control;
 use crate::runtime::status::Changed;
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
@@ -118,15 +117,18 @@ pub(crate) async fn execute(
         match request {
             Request::Change(change) => {
                 let based_on = check_groups(state, node, &change).await?;
-                let changed = control::reconfigure_from(&node.shared(), change, based_on).await;
+                let changed = node.access().reconfigure_from(change, based_on).await;
                 changed.map(Response::Changed).map_err(change_error)
             }
             Request::Transfer(to) => {
-                let own_ballot =
-                    node.watch().borrow().leader.filter(|_| to == Some(node.identity.replica));
+                let own_ballot = node
+                    .watch_events()
+                    .borrow()
+                    .leader
+                    .filter(|_| to == Some(node.identity.replica));
                 let transferred = match own_ballot.filter(|ballot| Some(ballot.leader()) == to) {
                     Some(ballot) => Ok(ballot),
-                    None => control::transfer(&node.shared(), to).await,
+                    None => node.access().transfer(to).await,
                 };
                 transferred.map(Response::Transferred).map_err(transfer_error)
             }

@@ -38,7 +38,7 @@ use crate::service::lineage::verdict::is_outdated_contact;
 use crate::service::membership::policy::Policy;
 use crate::service::membership::rotation::Rotation;
 use crate::service::protocol::addresses::canonical;
-use crate::service::protocol::description::{Description, Standing};
+use crate::service::protocol::description::{Description, NodeState};
 use crate::service::protocol::presence::Presence;
 use crate::service::state::State;
 use crate::settings::Settings;
@@ -126,7 +126,7 @@ impl Members {
             tracing::warn!(%error, "cannot record a caller, which may wait for that");
         }
 
-        if let Standing::Empty { founders, .. } = &own.standing {
+        if let NodeState::Empty { founders, .. } = &own.node_state {
             let contacts = &mut discovery.known().contacts;
             let is_outdated =
                 description.is_some_and(|member| is_outdated_contact(&member, founders));

@@ -14,7 +14,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::base::problem::Problem;
 use crate::service::protocol::addresses::{Spelling, are_same, canonical, has_address};
-use crate::service::protocol::description::{Description, Round, Standing, View, answers};
+use crate::service::protocol::description::{Description, NodeState, Round, View, answers};
 use crate::service::protocol::profile::Profile;
 use crate::service::protocol::waiting::Waiting;
 
@@ -69,7 +69,7 @@ impl Planner {
         advertise: Option<&str>,
         spelling: Spelling,
     ) -> Self {
-        let Standing::Empty { founders, .. } = &own.standing else {
+        let NodeState::Empty { founders, .. } = &own.node_state else {
             unreachable!("only an empty node plans");
         };
 
@@ -112,8 +112,9 @@ impl Planner {
             return self.toward_cluster(round, &members);
         }
 
-        let is_new =
-            |node: &Description| matches!(node.standing, Standing::Empty { has_waited: false, .. });
+        let is_new = |node: &Description| {
+            matches!(node.node_state, NodeState::Empty { has_waited: false, .. })
+        };
         match self.propose(round) {
             Ok(_) if answers(round).any(|(_, node)| is_new(node)) => Step::Delay,
             // One round is not enough: a peer may have joined a cluster, or been replaced, since it
@@ -191,7 +192,7 @@ impl Planner {
         others: &[(&String, KeyPin)],
     ) -> Result<KeyPin, String> {
         let node = round.get(address).ok_or("it was not asked")?.as_ref()?;
-        let Standing::Empty { founders, contact, .. } = &node.standing else {
+        let NodeState::Empty { founders, contact, .. } = &node.node_state else {
             unreachable!("a round with a member founds nothing");
         };
 

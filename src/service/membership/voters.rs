@@ -9,7 +9,6 @@ use paxos_core::quorum::QuorumRule;
 use tokio::time::sleep;
 
 use crate::base::problem::Problem;
-use crate::low_level::node::control;
 use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::any_replica::AnyReplica;
@@ -53,7 +52,7 @@ pub(crate) async fn maintain(members: Arc<Members>) {
     let mut reporter = Reporter::default();
     loop {
         sleep(CHECK_INTERVAL).await;
-        if !node.watch().borrow().is_leader {
+        if !node.watch_events().borrow().is_leader {
             *members.presence() = Presence::default();
             continue;
         }
@@ -100,7 +99,7 @@ pub(in crate::service) async fn make_change(
 ) -> Result<(), OperationError> {
     let check_not_needed = || {
         let next = membership.changed(change.clone());
-        if next.is_ok_and(|next| node.shared().drops_needed_member(&next)) {
+        if next.is_ok_and(|next| node.access().drops_needed_member(&next)) {
             let reason = "only the member that would be removed may have applied a command";
             return Err(OperationError::Unavailable(reason.to_owned()));
         }
@@ -111,7 +110,7 @@ pub(in crate::service) async fn make_change(
     // The leader may have met a panic meanwhile.
     check_not_needed()?;
 
-    let changed = control::reconfigure_from(&node.shared(), change, Some(membership.epoch())).await;
+    let changed = node.access().reconfigure_from(change, Some(membership.epoch())).await;
     changed.map(drop).map_err(forward::change_error)
 }
 

@@ -22,13 +22,14 @@ pub(crate) struct Description {
     /// Whether it is a host of many groups, rather than a single node.
     #[serde(default)]
     pub(crate) is_host: bool,
-    pub(crate) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(crate) node_state: NodeState,
     #[serde(default)]
     pub(crate) profile: Option<Profile>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Standing {
+pub(crate) enum NodeState {
     /// No replica has ever run with this key.
     Empty {
         /// Its list of peers, sorted.
@@ -141,9 +142,9 @@ impl Description {
     }
 
     pub(crate) fn view(&self) -> Option<&View> {
-        match &self.standing {
-            Standing::Member(view) => Some(view),
-            Standing::Empty { .. } => None,
+        match &self.node_state {
+            NodeState::Member(view) => Some(view),
+            NodeState::Empty { .. } => None,
         }
     }
 }

@@ -229,7 +229,7 @@ impl<T: GroupType> Group<T> {
     /// last request, and a remote client returns `None`.
     pub fn leader(&self) -> Option<ReplicaId> {
         match (self.target.replica(), &*self.target) {
-            (Some(replica), _) => replica.shared.leader_host(),
+            (Some(replica), _) => replica.access.leader_host(),
             (None, Target::Hosted(hosted)) => hosted.routing.hint(self.id),
             (None, _) => None,
         }

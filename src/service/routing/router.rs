@@ -17,6 +17,7 @@ use tokio::time::timeout_at;
 
 use super::frame::{self, Origin, Reply};
 use super::{Routing, serve};
+use crate::low_level::node::access::Closing;
 use crate::low_level::remote::client::call::note_sent;
 use crate::low_level::remote::client::routed::Route;
 use crate::low_level::remote::wire::{Operation, Outcome, Request};
@@ -24,7 +25,6 @@ use crate::low_level::remote::{GRACE, after};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::request_event::lend;
 use crate::runtime::pipeline::timeline::Timeline;
-use crate::runtime::shared::Closing;
 use crate::runtime::switch::{CALL_BYTES_MAX, CallError};
 use crate::service::control::calls;
 use crate::service::groups::{GroupError, Groups};

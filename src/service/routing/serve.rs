@@ -11,12 +11,12 @@ use tokio::time::timeout;
 
 use super::frame::{self, Description, OVERHEAD_BYTES, Origin, Reply};
 use super::versions::LogId;
+use crate::low_level::node::access::{NodeAccess, Transition};
 use crate::low_level::remote::GRACE;
 use crate::low_level::remote::server::connection::sign_interval;
 use crate::low_level::remote::server::executor::Requester;
 use crate::low_level::remote::wire::{Done, Operation, Outcome, Request};
 use crate::runtime::pipeline::admission::ClientBucket;
-use crate::runtime::shared::{Shared, Transition};
 use crate::runtime::switch::{CALL_BYTES_MAX, Incoming};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::groups::{Groups, Kind};
@@ -62,8 +62,8 @@ pub(super) async fn execute(
     if let Some(reason) = refusal(group, kind, origin) {
         return rejected(Rejection::GroupRefused(reason));
     }
-    let shared = node.shared();
-    if shared.transition() == Transition::Joining {
+    let access = node.access();
+    if access.transition() == Transition::Joining {
         return rejected(Rejection::Stopped);
     }
 
@@ -74,20 +74,20 @@ pub(super) async fn execute(
         let requester = Requester { bucket, link: 0, removes_defaults: true };
         let Request { timeout, patience, .. } = request;
         let attempt = if request.operation.is_versioned() {
-            LogId::of(groups, group).answer(&shared, &*executor, request, requester).boxed()
+            LogId::of(groups, group).answer(&access, &*executor, request, requester).boxed()
         } else {
             executor.execute(request, requester)
         };
-        watch(attempt, &shared, timeout, patience, report_working).await
+        watch(attempt, &access, timeout, patience, report_working).await
     };
-    let leader = shared.leader_host();
+    let leader = access.leader_host();
     Reply { leader, outcome }
 }
 
 /// Waits for an attempt, which the replica's driver ends in time unless it is blocked.
 async fn watch(
     attempt: impl Future<Output = Outcome>,
-    shared: &Shared,
+    access: &NodeAccess,
     limit: Duration,
     patience: Option<Duration>,
     report_working: impl Fn(),
@@ -102,7 +102,7 @@ async fn watch(
         }
 
         left = left.saturating_sub(interval);
-        if patience.is_some() && shared.keeps_deadlines() {
+        if patience.is_some() && access.keeps_deadlines() {
             silence = Duration::ZERO;
             report_working();
         } else {

@@ -19,13 +19,13 @@ use super::lookup::running_node;
 use super::{MAIN_GROUP, Routing};
 use crate::base::home::HomeRuntime;
 use crate::low_level::node::Node;
+use crate::low_level::node::access::{Closing, NodeAccess, Transition};
 use crate::low_level::node::client::{Client, ReplyTo};
 use crate::low_level::remote::client::RemoteClient;
 use crate::low_level::remote::client::routed::RoutedChannel;
 use crate::low_level::remote::server::executor::NO_QUERIES;
 use crate::runtime::pipeline::request_event::RequestEvent;
 use crate::runtime::pipeline::timeline::Kind;
-use crate::runtime::shared::{Closing, Shared, Transition};
 use crate::service::groups::GroupError;
 use crate::service::state::State;
 use crate::types::error::{ClientError, Rejection};
@@ -69,7 +69,7 @@ pub(super) struct Hosted<M: StateMachine> {
 pub(super) struct Replica<M: StateMachine> {
     pub(super) node: Arc<Node<M>>,
     pub(super) client: Client<M>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) access: NodeAccess,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -77,7 +77,7 @@ impl<M: StateMachine> Replica<M> {
         if let Some(timeout) = timeout {
             client = client.with_timeout(timeout);
         }
-        Arc::new(Self { shared: node.shared(), node, client })
+        Arc::new(Self { access: node.access(), node, client })
     }
 }
 
@@ -300,7 +300,7 @@ impl<M: StateMachine> Hosted<M> {
 
     fn replica(&self) -> Option<Arc<Replica<M>>> {
         let known = self.replica.read().clone();
-        if known.as_ref().is_some_and(|replica| replica.shared.closing() == Closing::No) {
+        if known.as_ref().is_some_and(|replica| replica.access.closing() == Closing::No) {
             return known;
         }
 
@@ -329,7 +329,7 @@ impl<M: StateMachine> Hosted<M> {
     /// Returns the local replica unless it is moving. One that is about to stop takes no commands in
     /// its own session, because no other replica could retry them.
     pub(super) fn settled(&self) -> Option<Arc<Replica<M>>> {
-        self.replica().filter(|replica| replica.shared.transition() == Transition::None)
+        self.replica().filter(|replica| replica.access.transition() == Transition::None)
     }
 
     pub(super) fn begin(&self, kind: Kind) -> RequestEvent {
@@ -356,7 +356,7 @@ async fn wait_for_start(state: &State, group: GroupId, limit: Option<Duration>) 
     }
 
     match timeout(limit.unwrap_or(state.request_timeout()), groups.node(group)).await {
-        Ok(Ok(node)) if node.shared().transition() != Transition::Leaving => Rejection::Stopped,
+        Ok(Ok(node)) if node.access().transition() != Transition::Leaving => Rejection::Stopped,
         Ok(Err(GroupError::Retired(_))) => Rejection::RetiredGroup,
         Ok(Err(error @ GroupError::Failed { .. })) => Rejection::GroupRefused(error.to_string()),
         Ok(_) => Rejection::NotLocal,

@@ -18,12 +18,13 @@ use tokio::time::timeout;
 use super::MAIN_GROUP;
 use super::target::{Hosted, Pinned, Replica, Target, begin, needs_other_replica};
 use crate::app::{self, Read};
+use crate::equal_states::visibility::Use;
 use crate::low_level::node::FeedPosition;
+use crate::low_level::node::access::{Closing, NodeAccess};
 use crate::low_level::remote::client::routed::Versioned;
 use crate::low_level::remote::server::executor::{Executor, Requester};
 use crate::low_level::remote::wire::{Operation, Outcome, Request, Version};
 use crate::runtime::pipeline::timeline::{Kind, Timeline};
-use crate::runtime::shared::{Closing, Shared};
 use crate::service::groups::Groups;
 use crate::service::state::State;
 use crate::types::error::{ClientError, Rejection};
@@ -68,7 +69,7 @@ impl LogId {
     /// Runs a read on a replica that has reached `floor`, or a linearizable one if there is none.
     async fn read<T, F: Future<Output = Result<T, ClientError>>>(
         self,
-        shared: &Shared,
+        access: &NodeAccess,
         floor: Option<Version>,
         read: impl FnOnce(Consistency) -> F,
     ) -> Result<Versioned<T>, ClientError> {
@@ -78,25 +79,25 @@ impl LogId {
                 return Err(ClientError::Rejected(Rejection::Unreachable));
             }
             Some(floor) if floor.recoveries == self.recoveries || floor == Version::default() => {
-                let catch_up = || timeout(CATCH_UP_TIMEOUT, self.reach(shared, floor));
-                let is_reached = shared.applied() >= floor.slot
-                    || shared.home.create(catch_up).await == Ok(true);
+                let catch_up = || timeout(CATCH_UP_TIMEOUT, self.reach(access, floor));
+                let is_reached = access.applied() >= floor.slot
+                    || access.home().create(catch_up).await == Ok(true);
                 is_reached.then_some(floor.slot)
             }
             Some(_) | None => None,
         };
 
-        let included = shared.applied();
+        let included = access.applied();
         let value = read(slot.map_or(Consistency::Linearizable, Consistency::AtLeast)).await?;
-        let version = self.at(shared.state_slot());
+        let version = self.at(access.state_slot());
         Ok(Versioned { original: self.original, included, version, value })
     }
 
     /// Waits until the replica has reached `version`. Returns false if it stops first.
-    async fn reach(self, shared: &Shared, version: Version) -> bool {
-        let is_reached = || self.at(shared.applied()) >= version;
-        let mut events = shared.events.subscribe();
-        drop(events.wait_for(|_| is_reached() || shared.closing() != Closing::No).await);
+    async fn reach(self, access: &NodeAccess, version: Version) -> bool {
+        let is_reached = || self.at(access.applied()) >= version;
+        let mut events = access.watch_events();
+        drop(events.wait_for(|_| is_reached() || access.closing() != Closing::No).await);
         is_reached()
     }
 
@@ -104,19 +105,19 @@ impl LogId {
     /// to another.
     pub(super) async fn answer_wait(
         self,
-        shared: &Shared,
+        access: &NodeAccess,
         version: Version,
         limit: Duration,
     ) -> Outcome {
-        let committed = shared.published(|published| published.status.committed);
+        let committed = access.published(|published| published.status.committed);
         // The rest of the time is for the answer's way back.
-        let reached = timeout(limit / 4 * 3, self.reach(shared, version)).await;
+        let reached = timeout(limit / 4 * 3, self.reach(access, version)).await;
 
-        let applied = shared.applied();
+        let applied = access.applied();
         let is_behind = applied < committed || self.recoveries < version.recoveries;
         let rejection = match reached {
             Ok(false) => Rejection::Stopped,
-            Err(_) if shared.events.borrow().leader.is_none() => Rejection::NoLeader,
+            Err(_) if access.events().leader.is_none() => Rejection::NoLeader,
             Err(_) if is_behind => Rejection::TimedOut,
             Ok(true) | Err(_) => {
                 let version = self.at(applied);
@@ -131,13 +132,13 @@ impl LogId {
     /// Answers a request whose operation [is versioned](Operation::is_versioned).
     pub(super) async fn answer(
         self,
-        shared: &Shared,
+        access: &NodeAccess,
         executor: &dyn Executor,
         request: Request,
         requester: Requester,
     ) -> Outcome {
         if let Operation::Wait(version) = request.operation {
-            return self.answer_wait(shared, version, request.timeout).await;
+            return self.answer_wait(access, version, request.timeout).await;
         }
         let Operation::VersionedRead(floor, query) = request.operation else {
             unreachable!("the operation is versioned");
@@ -147,7 +148,7 @@ impl LogId {
             let operation = Operation::Read(consistency, query);
             executor.execute(Request { operation, ..request }, requester)
         };
-        Ok(self.read(shared, floor, read).await?.try_map(|done| Ok(done.payload))?.encode())
+        Ok(self.read(access, floor, read).await?.try_map(|done| Ok(done.payload))?.encode())
     }
 }
 
@@ -178,7 +179,7 @@ impl<M: StateMachine> Target<M> {
         match self {
             Self::Pinned(pinned) => {
                 let replica = pinned.started(kind).await?;
-                if replica.shared.closing() != Closing::No {
+                if replica.access.closing() != Closing::No {
                     return Err(ClientError::Rejected(Rejection::Stopped));
                 }
                 Ok((replica.node.identity.cluster, self.log_of(replica)))
@@ -203,14 +204,14 @@ impl<M: StateMachine> Target<M> {
     /// Waits until the local replica has reached `version`. Returns false if it is gone.
     pub(super) async fn reach_locally(&self, version: Version) -> bool {
         let Some(replica) = self.replica() else { return false };
-        self.log_of(&replica).reach(&replica.shared, version).await
+        self.log_of(&replica).reach(&replica.access, version).await
     }
 
     /// Waits until some replica has reached `version`. Returns false if the wait ended otherwise.
     pub(super) async fn reach(&self, version: Version) -> bool {
         match self {
             Self::Hosted(hosted)
-                if hosted.settled().is_none_or(|replica| replica.shared.refuses_requests()) =>
+                if hosted.settled().is_none_or(|replica| replica.access.refuses(Use::Request)) =>
             {
                 hosted.channel.reach(version).await
             }
@@ -229,7 +230,7 @@ impl<A, M: StateMachine<Query = Read<A>>> Target<M> {
     ) -> Result<Versioned<T>, ClientError> {
         let replica = self.started(read_kind(floor)).await?;
         let read = |consistency| app::read_with(&replica.client, consistency, read);
-        self.log_of(&replica).read(&replica.shared, floor, read).await
+        self.log_of(&replica).read(&replica.access, floor, read).await
     }
 }
 
@@ -280,6 +281,6 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
         query: M::Query,
     ) -> Result<Versioned<M::Answer>, ClientError> {
         let read = |consistency| replica.client.read(consistency, query);
-        self.log_of(replica).read(&replica.shared, floor, read).await
+        self.log_of(replica).read(&replica.access, floor, read).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::operations::admin::{HealthReport, node_page};
+use crate::operations::admin::HealthReport;
 use crate::service::control::certificates;
 use crate::service::server::Parts;
 use crate::types::metrics::{MetricKind, Page};
@@ -18,7 +18,7 @@ impl Parts {
             page.merge(groups.metrics());
         }
         if let Some(main) = state.node().filter(|_| !state.is_host) {
-            page.merge(node_page(main.identity, &main.shared()));
+            page.merge(main.access().metrics_page(main.identity));
         }
 
         if state.node().is_some() {

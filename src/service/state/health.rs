@@ -67,10 +67,7 @@ impl State {
         let mut phase = self.phase.subscribe();
         let mut refused_since = None;
         while !self.health().is_ready() {
-            let refusal = self.node().and_then(|node| {
-                let shared = node.shared();
-                shared.audit.get()?.refusal().or_else(|| shared.skips.get()?.refusal())
-            });
+            let refusal = self.node().and_then(|node| node.access().refused_release());
             refused_since = refusal.as_ref().map(|_| refused_since.unwrap_or_else(Instant::now));
             if let Some((problem, since)) = refusal.zip(refused_since)
                 && since.elapsed() >= REFUSAL_GRACE
@@ -130,9 +127,9 @@ impl State {
     fn stall(&self) -> Option<Problem> {
         let groups = self.groups.get()?;
         let limit = groups.settings.livez_stall?;
-        let (identity, _) = groups.host.started().into_iter().find(|(_, shared)| {
-            shared.stopped.borrow().is_none()
-                && shared.published(|published| published.progress.stall > Some(limit))
+        let (identity, _) = groups.host.nodes().into_iter().find(|(_, access)| {
+            access.stop_reason().is_none()
+                && access.published(|published| published.progress.stall > Some(limit))
         })?;
 
         let cause = format!(
@@ -184,7 +181,7 @@ impl State {
             Phase::CatchingUp | Phase::Restoring | Phase::Serving => {
                 let node = self.node().expect("the replica runs in these phases");
                 let network = self.groups.get().map_or_default(|groups| groups.network());
-                let mut diagnosis = Diagnosis::within(&node.shared(), &network);
+                let mut diagnosis = node.access().diagnosis_within(&network);
                 let group_problems = self.groups.get().map_or_default(|groups| groups.problems());
                 let is_explained = group_problems.iter().any(Problem::is_unready);
                 diagnosis.is_caught_up &= matches!(phase, Phase::Serving) || is_explained;

@@ -28,7 +28,7 @@ use crate::service::error::ServiceError;
 use crate::service::groups::Groups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::protocol::addresses::canonical;
-use crate::service::protocol::description::{Description, Probe, Standing, View};
+use crate::service::protocol::description::{Description, NodeState, Probe, View};
 use crate::service::protocol::waiting::Waiting;
 use crate::service::state::discovery::Discovery;
 use crate::settings::Settings;
@@ -113,7 +113,7 @@ impl State {
 
     /// Returns the request timeout in effect.
     pub(crate) fn request_timeout(&self) -> Duration {
-        self.node().map_or(self.request_timeout, |node| node.shared().request_timeout())
+        self.node().map_or(self.request_timeout, |node| node.access().request_timeout())
     }
 
     /// Implements [`crate::HostService::timeout_factor`].
@@ -204,31 +204,31 @@ impl State {
         let started = self.view();
         let unstarted = unstarted.filter(|_| started.is_none());
         let mut profile = self.discovery.profile(unstarted.is_some(), self.connected());
-        let running = self.node().map(AnyReplica::shared);
+        let running = self.node().map(AnyReplica::access);
         profile.incarnation =
-            running.map(|shared| shared.published(|own| own.status.incarnation.bits()));
+            running.map(|access| access.published(|own| own.status.incarnation.bits()));
 
         let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));
-        let standing =
-            view.map_or_else(|| self.empty_standing(profile.only_joins), Standing::Member);
+        let node_state =
+            view.map_or_else(|| self.empty_state(profile.only_joins), NodeState::Member);
         Description {
             process: self.process,
             key: self.key,
             codec: self.codec.to_owned(),
             is_host: self.is_host,
-            standing,
+            node_state,
             profile: Some(profile),
         }
     }
 
-    fn empty_standing(&self, only_joins: bool) -> Standing {
+    fn empty_state(&self, only_joins: bool) -> NodeState {
         let known = self.discovery.known();
         let founders = known.resolved_peers.iter().map(|peer| canonical(peer)).collect();
         let is_settled = known.pending_contacts == 0 && !known.awaits_backups;
         // Founders of an earlier release know neither `only_joins` nor `evidence`.
         let may_found = !only_joins && known.evidence.is_none();
         let has_waited = may_found && is_settled && self.opened_at.elapsed() >= FOUNDING_DELAY;
-        Standing::Empty { founders, has_waited, contact: known.contacts.first().cloned() }
+        NodeState::Empty { founders, has_waited, contact: known.contacts.first().cloned() }
     }
 
     /// Returns this member's view of its cluster, or `None` if it is not a member yet.
@@ -238,15 +238,15 @@ impl State {
 
     fn view_of(&self, format: &Format) -> View {
         let membership =
-            self.node().map_or_else(|| format.membership.clone(), AnyReplica::membership);
-        let leader = self.node().and_then(|node| node.watch().borrow().leader.map(Ballot::leader));
+            self.node().map_or_else(|| format.membership.clone(), |node| node.membership());
+        let leader = self.node().and_then(|node| node.events().leader.map(Ballot::leader));
         View { cluster: format.cluster, replica: format.replica, membership, leader }
     }
 
     /// Returns the other members with which heartbeats flow in both directions.
     pub(crate) fn connected(&self) -> Vec<ReplicaId> {
         let Some(node) = self.node() else { return Vec::new() };
-        node.shared().published(|published| published.status.connected_peers.clone())
+        node.access().published(|published| published.status.connected_peers.clone())
     }
 
     /// Returns the connected members and this one.

@@ -37,10 +37,10 @@ impl Totals {
         let mut totals =
             Activity { commits: rounds.count, commit_us: rounds.sum / 1000, ..Activity::default() };
 
-        for (_, shared) in host.started() {
-            totals.proposed += shared.meters.commands_proposed.get();
-            totals.reads += shared.meters.reads.get();
-            totals.elections += shared.published(|published| published.core.elections_won);
+        for (_, node) in host.nodes() {
+            totals.proposed += node.meters().commands_proposed.get();
+            totals.reads += node.meters().reads.get();
+            totals.elections += node.published(|published| published.core.elections_won);
         }
         Self(totals, host.resources().meters.round.counts())
     }

@@ -127,7 +127,7 @@ impl Surveyor {
     }
 
     async fn keep_observing(&self, node: &AnyReplica) {
-        let mut leadership = node.leadership();
+        let mut leadership = node.watch_leadership();
         loop {
             self.observe(node);
             // The channel stays open: `node` holds the sender.
@@ -137,10 +137,10 @@ impl Surveyor {
 
     fn observe(&self, node: &AnyReplica) {
         let has_caught_up = matches!(*self.state.phase.borrow(), Phase::Serving);
-        let shared = node.shared();
+        let access = node.access();
         // Locked first, so that samples are recorded in order.
         let mut measured = self.measured();
-        let sample = shared.published(|published| Sample {
+        let sample = access.published(|published| Sample {
             own: published.status.replica,
             leader: published.status.leader,
             handed_over: published.handed_over,
@@ -149,7 +149,7 @@ impl Surveyor {
             membership: published.membership.clone(),
             has_caught_up,
         });
-        measured.events.observe(sample, shared.clock.now());
+        measured.events.observe(sample, access.now());
     }
 
     /// Returns this node's report, once its replica runs. Never waits.
@@ -168,7 +168,7 @@ impl Surveyor {
         self.observe(node);
         let run = run_of(node);
         let measured = self.measure();
-        let now = node.shared().clock.now();
+        let now = node.access().now();
         let Measured { disk_free_bytes, memory_bytes, .. } = *measured;
         Some(Box::new(OwnReport {
             public_causes: health.problems.iter().map(|problem| problem.is_public).collect(),
@@ -260,7 +260,7 @@ impl Surveyor {
 }
 
 fn run_of(node: &AnyReplica) -> Run {
-    let life = node.shared().published(|published| published.status.incarnation);
+    let life = node.access().published(|published| published.status.incarnation);
     Run { replica: node.identity.replica, life }
 }
 
@@ -273,7 +273,7 @@ fn surveyed(
     committed: Slot,
 ) -> SurveyedMember {
     let id = member.id;
-    let (is_connected, prefix, level) = node.shared().published(|published| {
+    let (is_connected, prefix, level) = node.access().published(|published| {
         let status = &published.status;
         let prefix = published.progress.peer_prefixes.iter().find(|(peer, _)| *peer == id);
         let level = published.levels.iter().find(|(peer, _)| *peer == id);

@@ -32,8 +32,8 @@ impl Surveyor {
         let switch = &groups.host.resources().switch;
         let mut is_closing = false;
         while !is_closing {
-            let applied = node.shared().applied();
-            let pause = PAUSE + PAUSE_PER_GROUP * groups.host.started().len() as u32;
+            let applied = node.access().applied();
+            let pause = PAUSE + PAUSE_PER_GROUP * groups.host.nodes().len() as u32;
             // A node that shuts down sends its last second of activity.
             is_closing = timeout(pause.min(PAUSE_MAX), self.state.closing()).await.is_ok();
 
@@ -94,7 +94,7 @@ impl Surveyor {
     /// Returns this node's update, with the whole history if a member lacks that.
     fn update(&self, own: Run, lacking: Option<Run>) -> Update {
         let is_ready = self.state.health().is_ready();
-        let now = lacking.and(self.state.node()).map(|node| node.shared().clock.now());
+        let now = lacking.and(self.state.node()).map(|node| node.access().now());
         let measured = self.measure();
         let ended = lacking.map(|asker| measured.history.ended_shares(asker, self.began.elapsed()));
         Update {
@@ -121,7 +121,7 @@ impl Surveyor {
     fn keep_update(&self, own: Run, update: Update) {
         let mut measured = self.measured();
         if let Some(node) = self.state.node() {
-            measured.events.inherit(update.events, node.shared().clock.now());
+            measured.events.inherit(update.events, node.access().now());
         }
         if update.is_ready {
             measured.unready.remove(&update.own.run.replica);

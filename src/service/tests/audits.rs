@@ -9,6 +9,7 @@ use paxos_env::fs;
 
 use super::support::groups::{create, group, settled};
 use super::*;
+use crate::equal_states::visibility::Use;
 use crate::operations::admin::{Answer, Handler, Request};
 use crate::runtime::shared::Shared;
 use crate::service::{HostService, Kinds, Opener, TestCluster, connect};
@@ -239,7 +240,7 @@ fn h12_replica_without_a_source_of_its_release_answers_nothing() {
         let canary = cluster.restart(0, Counting::default()).await.unwrap();
         read(&canary, |state| state.balance.store(7, Ordering::Relaxed)).await;
         send(&nodes[1], Command::Deposit(1)).await;
-        until("the verdict", || shared(&canary).is_diverged()).await;
+        until("the verdict", || shared(&canary).visibility.refuses(Use::Read)).await;
         canary.node().unwrap().snapshot().await.unwrap();
         assert!(!canary.health().is_ready());
 
@@ -271,7 +272,7 @@ fn majority_that_dropped_a_field_loses_even_after_a_restart() {
         let nodes = funded(&cluster, false).await;
         cluster.stop(2).await;
         for node in &nodes[..2] {
-            shared(node).fields_ignored.fetch_add(1, Ordering::Relaxed);
+            shared(node).note_ignored_field();
         }
         join_all(nodes[..2].iter().map(|node| read(node, corrupt))).await;
         for node in &nodes[..2] {
@@ -319,7 +320,7 @@ fn minority_with_an_explicit_digest_stops() {
         let nodes = funded(&cluster, true).await;
         read(&nodes[2], corrupt).await;
         send(&nodes[0], Command::Deposit(1)).await;
-        until("the verdict", || shared(&nodes[2]).is_diverged()).await;
+        until("the verdict", || shared(&nodes[2]).visibility.refuses(Use::Read)).await;
 
         for _ in 0..32 {
             send(&nodes[0], Command::Deposit(1)).await;

@@ -176,7 +176,7 @@ fn j5_change_computed_from_an_outdated_membership_is_not_made() {
         let outdated = only.membership().unwrap().epoch();
         node.reconfigure(Change::Leases(None)).await.unwrap();
 
-        let refused = reconfigure_from(&node.shared(), Change::Leases(None), Some(outdated)).await;
+        let refused = node.access().reconfigure_from(Change::Leases(None), Some(outdated)).await;
         assert_eq!(refused, Err(ReconfigureError::Superseded));
     });
 }

@@ -11,7 +11,7 @@ use super::{Site, Words, count, eventually, has_voters, ready, say, simulate};
 use crate::service::control::{exchange, network};
 use crate::service::directory::{Directory, Record};
 use crate::service::open;
-use crate::service::protocol::description::{Description, Standing};
+use crate::service::protocol::description::{Description, NodeState};
 use crate::service::protocol::message::{Request, Response};
 use crate::service::protocol::profile::{Names, Profile};
 
@@ -43,13 +43,13 @@ pub(super) fn announce(
     let mut founders = site.addresses[..3].to_vec();
     founders.sort();
 
-    let standing = Standing::Empty { founders, has_waited: true, contact: None };
+    let node_state = NodeState::Empty { founders, has_waited: true, contact: None };
     let own = Description {
         process: 0,
         key: key.pin(),
         codec: "cbor".into(),
         is_host: false,
-        standing,
+        node_state,
         profile: Some(Profile { names: Names::of(&site.settings(2)), paths, ..Profile::default() }),
     };
 

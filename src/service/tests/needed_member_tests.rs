@@ -143,7 +143,7 @@ fn panic_during_the_check_of_the_groups_stops_an_automatic_removal() {
         for _ in 0..20 {
             sleep(Duration::from_millis(100)).await;
             let resume = async {
-                let is_needed = || node.shared().drops_needed_member(&next);
+                let is_needed = || node.access().drops_needed_member(&next);
                 until_within(PATIENCE, "the panic", is_needed).await;
                 poll!(&mut removal)
             };

@@ -60,7 +60,7 @@ async fn open_new(cluster: &TestCluster, size: usize) -> Vec<AppNode<New>> {
 
 /// Waits for the verdict that nobody can repair the node, and checks that it gives no answer.
 async fn refuses<A: App<Command = (), Reply = ()>>(node: &AppNode<A>, cause: &str) {
-    until("the verdict", || shared(node).audit.get().unwrap().refusal().is_some()).await;
+    until("the verdict", || shared(node).audit().unwrap().refusal().is_some()).await;
     until(cause, || node.health().to_string().contains(cause)).await;
 
     let refusal = Err(ClientError::Rejected(Rejection::Diverged));

@@ -80,9 +80,9 @@ async fn local_routed_and_remote_clients_can_only_delete_during_a_shortage() {
     }
 
     // The journal resets the flag whenever it looks at the real disk.
-    let shared = nodes[0].node().unwrap().shared();
+    let access = nodes[0].node().unwrap().access();
     eventually("a refusal for the disk", async || {
-        shared.meters.is_disk_low.store(true, Ordering::Relaxed);
+        access.meters().is_disk_low.store(true, Ordering::Relaxed);
         nodes[0].execute(1).await.err().filter(|error| *error == REFUSED)
     })
     .await;

@@ -9,7 +9,7 @@ use core::time::Duration;
 use paxos_core::ids::Slot;
 use tokio::time::{sleep, timeout};
 
-use super::app::{Followed, MALFORMED, triggers_bug};
+use super::app::{Followed, triggers_bug};
 use super::checks::recorder::{FOUNDING, Head};
 use super::clients::{connect, groups_of};
 use super::outcome::Check;
@@ -32,9 +32,9 @@ struct Cache {
     position: FeedPosition,
 }
 
-/// Returns false for an entry whose outcome depends on the replica's build, or that changes no app's rows.
+/// Returns false for an entry that an operator's skip may take back, or that changes no app's rows.
 fn is_compared(site: &Site, id: &str) -> bool {
-    let may_fail = site.program.has_tables() && (triggers_bug(id) || id.ends_with(MALFORMED));
+    let may_fail = site.program.has_tables() && triggers_bug(id);
     !(may_fail || id == FOUNDING)
 }
 

@@ -128,7 +128,7 @@ fn note_exit(site: &Site, node: &Node, error: &ServiceError, has_opened: bool) {
 fn observe_member(site: &Site, node: &Node) {
     let facts = node.with_host(|host| {
         let replica = host.parts.state.node().expect("the node is a member");
-        let is_leader = matches!(*replica.leadership().borrow(), Leadership::Leads(_));
+        let is_leader = matches!(replica.leadership(), Leadership::Leads(_));
         (replica.identity, replica.membership(), is_leader)
     });
     let Some((identity, membership, is_leader)) = facts else { return };

@@ -208,7 +208,7 @@ impl Node {
     }
 
     /// Describes its replica and membership, for a failure.
-    pub(crate) fn standing(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let address = self.address();
         let Some(Seen { cluster, replica, membership, .. }) = self.seen() else {
             return format!("\n  {self} at {address}: no replica runs");

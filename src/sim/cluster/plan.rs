@@ -147,6 +147,8 @@ pub enum Action {
     Burst,
     /// Lets one command or snapshot take up to five timeouts, while further calls arrive.
     LongWork,
+    /// Rolls out a build of tables that refuses some commands without a level, amid restarts.
+    ForgottenLevel,
 }
 
 impl Action {
@@ -199,6 +201,7 @@ impl Action {
                 | Self::SlowQuery
                 | Self::Burst
                 | Self::LongWork
+                | Self::ForgottenLevel
         )
     }
 
@@ -225,7 +228,11 @@ impl Action {
     pub(crate) fn needs_tables(self) -> bool {
         matches!(
             self,
-            Self::InterruptCopy | Self::DamageState | Self::FaultyRelease | Self::StrictCorrection
+            Self::InterruptCopy
+                | Self::DamageState
+                | Self::FaultyRelease
+                | Self::StrictCorrection
+                | Self::ForgottenLevel
         )
     }
 
@@ -242,7 +249,8 @@ impl Action {
             | Self::SlowWork
             | Self::SlowQuery
             | Self::Burst
-            | Self::LongWork => 0,
+            | Self::LongWork
+            | Self::ForgottenLevel => 0,
             Self::RestoreElsewhere
             | Self::RecoverDamaged
             | Self::BackupBehind
@@ -585,6 +593,20 @@ fn draw_slow_work(mut rng: Rng, setup: &mut Setup, steps: &mut Vec<Step>, option
     }
 }
 
+/// Puts that step last in some plans. After it, no build replays the whole log as it was applied.
+fn draw_forgotten_level(mut rng: Rng, steps: &mut Vec<Step>) {
+    if steps.is_empty() || rng.chance(250) {
+        steps.push(Step {
+            number: steps.len() + 1,
+            action: Action::ForgottenLevel,
+            seed: rng.bits(),
+            lead: Duration::ZERO,
+            hazard: None,
+            begins_healthy: true,
+        });
+    }
+}
+
 /// Draws the life of a correct service: all its releases, and perhaps a restore between them.
 fn draw_correct_service(mut rng: Rng, setup: &mut Setup, options: &Options) -> Vec<Step> {
     setup.correct = Some(*rng.pick(&[Builds::One, Builds::OnePerMachine]));
@@ -676,5 +698,11 @@ fn draw_steps(mut rng: Rng, setup: &mut Setup, options: &Options, has_tables: bo
         draw_strict_correction(rng.fork(), setup, &mut steps);
     }
     draw_slow_work(rng.fork(), setup, &mut steps, options);
+    if has_tables
+        && setup.layout.main.is_some()
+        && options.actions.contains(&Action::ForgottenLevel)
+    {
+        draw_forgotten_level(rng.fork(), &mut steps);
+    }
     steps
 }

@@ -75,7 +75,7 @@ pub(super) async fn check_serves(site: &Site, rng: &mut Rng) {
 
     if nodes.iter().zip(outcomes).any(|(node, outcome)| outcome.is_err() && !node.has_left()) {
         let describe =
-            |(node, failure): (&&Node, &RefCell<String>)| node.standing() + &failure.borrow();
+            |(node, failure): (&&Node, &RefCell<String>)| node.summary() + &failure.borrow();
         let detail: String = nodes.iter().zip(&failures).map(describe).collect();
         site.check(Err(Check::Remedies.broken("a slow cluster does not serve", detail)));
     }

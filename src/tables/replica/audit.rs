@@ -18,10 +18,11 @@ use paxos_core::ids::Slot;
 
 use crate::app::inspect::encode;
 use crate::equal_states::audit::{
-    Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, Measurement,
-    Replayable, SharedAudit, Standing, StateAccess, Subject,
+    AuditStatus, Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection,
+    Measurement, Replayable, SharedAudit, StateAccess, Subject,
 };
 use crate::equal_states::skips::{Cause, Plan, SharedSkips};
+use crate::equal_states::visibility::{AuditFacts, ReplayCheck};
 use crate::tables::api::panics::{self, Panics};
 use crate::tables::api::schema::Schema;
 use crate::tables::storage::rows::Summary;
@@ -134,7 +135,7 @@ impl Audited {
 
     /// Returns whether the replay since the start may be made durable. Rule H20.
     pub(crate) fn may_be_stored(&self) -> bool {
-        self.audit.get().is_none_or(|audit| audit.standing(Standing::replay_objection).is_none())
+        self.audit.get().is_none_or(|audit| !audit.status(AuditStatus::is_replay_in_doubt))
             && self.skips.get().is_none_or(|skips| !skips.awaits_digest())
     }
 
@@ -159,7 +160,7 @@ impl Audited {
     pub(crate) fn on_stuck(&self, panics: Panics, before: &Summary) {
         let cause = if before.indexes.values().any(|index| !index.is_usable()) {
             Cause::Index
-        } else if self.audit.get().is_some_and(|audit| audit.is_diverged()) {
+        } else if self.audit.get().is_some_and(|audit| audit.status(AuditStatus::is_diverged)) {
             Cause::State
         } else {
             Cause::Build
@@ -172,7 +173,7 @@ impl Audited {
     pub(crate) fn on_panic(&self, slot: Slot, panics: &Panics) {
         self.last_panic.store(slot.number(), Ordering::Relaxed);
         if let Some(audit) = self.audit.get().filter(|_| !panics.undecided.is_empty()) {
-            audit.change(|standing| standing.on_panic(slot));
+            audit.change(|status| status.on_panic(slot));
         }
     }
 
@@ -181,16 +182,15 @@ impl Audited {
         let Some((audit, skips)) = self.audit.get().zip(self.skips.get()) else { return Ok(()) };
         let digest = self.comparable_digest(summary);
         if digest.is_some_and(|digest| skips.contradicts(slot, self.last_panic(), digest)) {
-            audit.change(|standing| standing.on_contradicted(slot));
+            audit.change(|status| status.on_contradicted(slot));
         }
 
         // A replay that has changed is neither answered nor stored.
-        let is_diverged = audit.is_diverged();
-        if is_diverged && audit.standing(Standing::replay_objection).is_some() {
+        let AuditFacts { is_diverged, replay, panic, .. } = audit.status(AuditStatus::facts);
+        if is_diverged && replay != ReplayCheck::Passed {
             return Ok(());
         }
-        let is_decided = audit.unconfirmed_panic().is_none();
-        skips.on_progress(slot, self.last_panic(), is_decided, digest.filter(|_| !is_diverged))
+        skips.on_progress(slot, self.last_panic(), panic.is_none(), digest.filter(|_| !is_diverged))
     }
 
     /// Returns a value to add to every form. Tables that have given up data are compared with those of

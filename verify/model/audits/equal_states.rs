@@ -2,6 +2,8 @@
 
 #![allow(dead_code, unused_imports, reason = "the library uses the rest")]
 
+#[path = "../../../src/equal_states/agreement.rs"]
+pub(crate) mod agreement;
 #[path = "../../../src/equal_states/audit/rules/mod.rs"]
 pub(crate) mod audit;
 #[path = "../../../src/equal_states/copies.rs"]
@@ -10,3 +12,5 @@ pub(crate) mod copies;
 pub(crate) mod ids;
 #[path = "../../../src/equal_states/skips/rules/mod.rs"]
 pub(crate) mod skips;
+#[path = "../../../src/equal_states/visibility/rules.rs"]
+pub(crate) mod visibility;

@@ -1,5 +1,5 @@
-//! Checks the promises of docs/state-comparison.md on the library's own rules for audits and
-//! panics, in every world within the bounds and in random walks.
+//! Checks the promises of docs/state-comparison.md on the library's own rules for audits,
+//! panics and showing state, in every world within the bounds and in random walks.
 //! `cargo run --release -p audit-model [PART]` runs all parts, or one.
 
 #![allow(clippy::print_stdout, reason = "a tool prints")]
@@ -9,6 +9,7 @@ mod node;
 mod operator;
 mod panics;
 mod random;
+mod rollouts;
 mod round;
 mod tables;
 mod world;
@@ -59,8 +60,11 @@ const WALK: Counts = Counts {
 type Walk = fn(u64) -> Result<(), String>;
 
 /// The random walks, with their numbers of seeds.
-const WALKS: [(&str, Walk, u64); 2] =
-    [("tables-walks", tables::walk, 20_000), ("correct-walks", walk, 2_000)];
+const WALKS: [(&str, Walk, u64); 3] = [
+    ("tables-walks", tables::walk, 20_000),
+    ("rollouts-walks", rollouts::walk, 20_000),
+    ("correct-walks", walk, 2_000),
+];
 
 /// Returns the worlds that a part begins with.
 type Origins = fn(Counts) -> Vec<World>;
@@ -254,6 +258,9 @@ fn run(is_wanted: impl Fn(&str) -> bool) -> Result<(), String> {
     for part in tables::PARTS.into_iter().filter(|part| is_wanted(part.name)) {
         println!("{}: the promises hold in all {} worlds", part.name, part.search()?);
     }
+    for (name, bounds) in rollouts::PARTS.into_iter().filter(|(name, _)| is_wanted(name)) {
+        println!("{name}: the promise holds in all {} worlds", rollouts::search(bounds)?);
+    }
     for (name, walk, seeds) in WALKS.into_iter().filter(|(name, ..)| is_wanted(name)) {
         for seed in 0..seeds {
             walk(seed).map_err(|steps| format!("{name}, seed {seed}: {steps}"))?;
@@ -272,6 +279,7 @@ fn main() -> ExitCode {
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
     let mut names = PARTS.map(|(name, ..)| name).to_vec();
     names.extend(tables::PARTS.map(|part| part.name));
+    names.extend(rollouts::PARTS.map(|(name, _)| name));
     names.extend(WALKS.map(|(name, ..)| name));
     if !names.iter().copied().any(is_wanted) {
         println!("usage: audit-model [{}]", names.join("|"));

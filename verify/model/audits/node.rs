@@ -1,9 +1,9 @@
-//! One replica: its real [`Standing`], with a model of its state machine and its files.
+//! One replica: its real [`AuditStatus`], with a model of its state machine and its files.
 
 use paxos_core::ids::{Incarnation, ReplicaId, Slot};
 
 use crate::equal_states::audit::{
-    FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Standing, Subject,
+    AuditStatus, FieldDigest, Findings, Fingerprint, Marker, Past, RecordHead, Replayed, Subject,
 };
 use crate::equal_states::skips::{Instance, Note, Progress, Skips, Start};
 
@@ -78,7 +78,7 @@ pub(crate) struct Node {
     pub(crate) effect: u8,
     pub(crate) release: Release,
     pub(crate) incarnation: Incarnation,
-    pub(crate) standing: Standing,
+    pub(crate) status: AuditStatus,
     pub(crate) state: State,
     /// The markers for this incarnation that it has yet to apply.
     pub(crate) markers: Vec<(Slot, Marker)>,
@@ -114,7 +114,7 @@ impl Node {
             effect: bug.effect(release),
             release,
             incarnation: Incarnation::first(0),
-            standing: Standing::new(subject, Findings::default(), Slot::ZERO),
+            status: AuditStatus::new(subject, Findings::default(), Slot::ZERO),
             state: State::default(),
             markers: Vec::new(),
             snapshot: State::default(),
@@ -127,9 +127,9 @@ impl Node {
     }
 
     pub(crate) fn serves(&self) -> bool {
-        !self.standing.is_diverged()
-            && !self.standing.is_unverified()
-            && self.standing.unconfirmed_panic().is_none()
+        !self.status.is_diverged()
+            && !self.status.is_unverified()
+            && self.status.unconfirmed_panic().is_none()
     }
 
     /// Applies the log up to `slot`. Tables are stored after each panic.
@@ -138,11 +138,11 @@ impl Node {
         for &command in new.take_while(|command| **command <= slot) {
             self.state.advance(commands, command, self.effect);
             if self.state.effects.last() == Some(&UNDONE) {
-                self.standing.on_panic(command);
+                self.status.on_panic(command);
                 self.write_snapshot();
             }
-            if !self.standing.is_diverged() || self.standing.replay_objection().is_none() {
-                self.write_note(commands, self.standing.unconfirmed_panic().is_none());
+            if !self.status.is_diverged() || !self.status.is_replay_in_doubt() {
+                self.write_note(commands, self.status.unconfirmed_panic().is_none());
             }
         }
         self.state.slot = self.state.slot.max(slot);
@@ -160,31 +160,31 @@ impl Node {
     }
 
     pub(crate) fn write_record(&mut self, commands: &[Slot]) {
-        if !self.standing.may_be_recorded() {
+        if !self.status.may_be_recorded() {
             return;
         }
 
         let slot = self.state.last_command(commands);
         if slot > self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot) {
             let state = State { slot, ..self.state.clone() };
-            let was_confirmed = self.standing.is_confirmed();
+            let was_confirmed = self.status.is_confirmed();
             self.record = Some(Record { state, release: self.release, was_confirmed });
         }
-        if self.standing.has_past_to_record(slot) {
+        if self.status.has_past_to_record(slot) {
             self.write_past(slot);
         }
         self.recorded_confirmed.clone_from(&self.confirmed);
     }
 
     fn write_past(&mut self, slot: Slot) {
-        let past = self.standing.past().cloned();
-        self.standing.on_past_recorded(past.as_ref());
+        let past = self.status.past().cloned();
+        self.status.on_past_recorded(past.as_ref());
         self.recorded_past = past.map(|past| (slot, past));
     }
 
     /// Returns whether the state may be stored.
     pub(crate) fn write_snapshot(&mut self) -> bool {
-        let is_allowed = self.standing.replay_objection().is_none();
+        let is_allowed = !self.status.is_replay_in_doubt();
         if is_allowed {
             self.snapshot.clone_from(&self.state);
         }
@@ -193,7 +193,7 @@ impl Node {
 
     pub(crate) fn shut_down(&mut self, commands: &[Slot]) {
         self.write_record(commands);
-        if self.standing.subject() == Subject::Tables {
+        if self.status.subject() == Subject::Tables {
             self.write_snapshot();
         }
     }
@@ -201,8 +201,8 @@ impl Node {
     /// Starts from the files, and replays as far as the earlier incarnation had applied.
     pub(crate) fn start(&mut self, commands: &[Slot], release: Release, has_lost_power: bool) {
         let applied = self.state.slot;
-        let findings = self.standing.findings.clone();
-        self.standing = Standing::new(self.standing.subject(), findings, self.snapshot.slot);
+        let findings = self.status.findings.clone();
+        self.status = AuditStatus::new(self.status.subject(), findings, self.snapshot.slot);
         self.release = release;
         self.effect = self.bug.effect(release);
         self.incarnation = self.incarnation.following(0);
@@ -211,14 +211,14 @@ impl Node {
         self.confirmed.clone_from(&self.recorded_confirmed);
 
         let expected = self.record.clone().filter(|record| {
-            self.standing.on_record_found(RecordHead {
+            self.status.on_record_found(RecordHead {
                 slot: record.state.slot,
                 was_confirmed: record.was_confirmed,
                 is_of_other_program: record.release != release,
             })
         });
         if let Some((slot, past)) = self.recorded_past.clone() {
-            self.standing.on_past_found(slot, past);
+            self.status.on_past_found(slot, past);
         }
 
         let recorded = self.record.as_ref().map_or(Slot::ZERO, |record| record.state.slot);
@@ -233,22 +233,22 @@ impl Node {
             *note = Skips::new(Instance { client: 0, build: release.into() }, &start).note();
 
             let decided = recorded.max(Slot::new(note.decided_panic));
-            self.standing.on_panic_found(self.state.last_panic(commands), decided);
-            self.standing.on_log_found(Slot::new(note.foreign_through), self.record.is_some());
+            self.status.on_panic_found(self.state.last_panic(commands), decided);
+            self.status.on_log_found(Slot::new(note.foreign_through), self.record.is_some());
         }
 
         if let Some(record) = expected {
             self.advance(commands, record.state.slot);
             let is_same = self.state.effects.starts_with(&record.state.effects);
             let replayed = if is_same { Replayed::Same } else { Replayed::Changed(String::new()) };
-            self.standing.on_replayed(replayed);
+            self.status.on_replayed(replayed);
         }
         self.advance(commands, applied);
     }
 
     pub(crate) fn restore(&mut self, commands: &[Slot], state: State) {
-        self.standing.on_restored(state.slot);
-        self.standing.on_panic_found(state.last_panic(commands), Slot::ZERO);
+        self.status.on_restored(state.slot);
+        self.status.on_panic_found(state.last_panic(commands), Slot::ZERO);
         self.write_past(Slot::ZERO);
         self.markers.retain(|(slot, _)| *slot > state.slot);
         self.snapshot.clone_from(&state);
@@ -260,7 +260,7 @@ impl Node {
 
     /// Drops the wording of the findings, so that worlds which differ only in it count as one.
     pub(crate) fn forget_messages(&mut self) {
-        self.standing.findings.alarm = None;
-        self.standing.findings.diverged.iter_mut().for_each(String::clear);
+        self.status.findings.alarm = None;
+        self.status.findings.diverged.iter_mut().for_each(String::clear);
     }
 }

@@ -46,7 +46,7 @@ fn follow_health(world: &mut World, running: &[ReplicaId], remedies: usize) -> b
     let Some(remedies) = remedies.checked_sub(1) else { return false };
 
     let advised = |wanted| {
-        let remedy = |id: &ReplicaId| Some(world.nodes[id].standing.fault()?.1);
+        let remedy = |id: &ReplicaId| Some(world.nodes[id].status.fault()?.1);
         let current = running.iter().copied().filter(|id| !world.is_behind(*id));
         current.filter(|id| remedy(id) == Some(wanted)).collect::<Vec<_>>()
     };

@@ -142,7 +142,7 @@ impl<'a> Round<'a> {
                 applied: Slot::new(1),
                 timeouts: if is_routine { ROUTINE_TIMEOUTS } else { LONG_TIMEOUTS },
             };
-            (id, (Audit::new(world.nodes[&id].standing.clone(), Budget::default(), false), view))
+            (id, (Audit::new(world.nodes[&id].status.clone(), Budget::default(), false), view))
         };
         let audits = running.iter().map(start).collect();
 
@@ -211,10 +211,10 @@ impl<'a> Round<'a> {
     /// Gives one replica's audit an input, and delivers its frames.
     fn drive<T>(&mut self, id: ReplicaId, input: impl FnOnce(&mut Audit, &View, Time) -> T) -> T {
         let (audit, view) = self.audits.get_mut(&id).expect("frames go to running replicas");
-        let standing = &mut self.world.node(id).standing;
-        core::mem::swap(&mut audit.standing, standing);
+        let status = &mut self.world.node(id).status;
+        core::mem::swap(&mut audit.status, status);
         let result = input(audit, view, self.now);
-        core::mem::swap(&mut audit.standing, standing);
+        core::mem::swap(&mut audit.status, status);
 
         let outputs = audit.take_outputs();
         self.deliver(id, outputs);
@@ -233,7 +233,7 @@ impl<'a> Round<'a> {
                 Output::Send(to, slot, frame) => {
                     self.drive(to, |audit, view, _| audit.on_frame(view, from, slot, frame));
                 }
-                Output::Confirmed(_) => self.world.note_confirmed(id),
+                Output::Confirmed(slot) => self.world.note_confirmed(id, slot),
             }
         }
     }
@@ -277,8 +277,7 @@ impl<'a> Round<'a> {
                 let (slot, marker) = self.world.node(id).markers.remove(0);
                 self.world.advance(id, slot);
                 let last_command = self.world.nodes[&id].state.last_command(&self.world.commands);
-                for task in
-                    self.world.node(id).standing.on_marker(CLIENT, slot, last_command, marker)
+                for task in self.world.node(id).status.on_marker(CLIENT, slot, last_command, marker)
                 {
                     self.carry_out(id, slot, task);
                 }
@@ -290,7 +289,7 @@ impl<'a> Round<'a> {
     /// Returns the state that a replica sends to a peer which needs `slot`. Rule H12.
     fn offer(&self, source: ReplicaId, slot: Slot) -> Option<State> {
         let node = self.world.nodes.get(&source).filter(|_| self.running.contains(&source))?;
-        (!node.standing.is_diverged() && node.state.slot >= slot).then(|| node.state.clone())
+        (!node.status.is_diverged() && node.state.slot >= slot).then(|| node.state.clone())
     }
 
     fn carry_out(&mut self, id: ReplicaId, slot: Slot, task: Task) {
@@ -314,7 +313,7 @@ impl<'a> Round<'a> {
             evidence.replayed = self.world.replay_from_agreed_state(id);
         }
         let node = self.world.node(id);
-        node.standing.on_hashed(slot, Vec::new());
+        node.status.on_hashed(slot, Vec::new());
         report.fingerprint = Some(node.state.fingerprint(node.release));
 
         let inspected = Inspected { slot, report, depth, cost: Duration::ZERO, is_forked: false };

@@ -60,6 +60,16 @@ pub(crate) enum Step {
     KeepState(ReplicaId),
 }
 
+/// What has happened to a replica's state during a step.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Event {
+    /// It has applied the last of these commands.
+    Applied(ReplicaId, Effects),
+    Confirmed(ReplicaId, Slot),
+    /// A copy of this slot has replaced that state.
+    Replaced(ReplicaId, State, Slot),
+}
+
 /// A number of steps of each kind.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Counts {
@@ -77,7 +87,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// Returns `None` if no step of this kind is left.
-    fn spend(&mut self, step: &Step) -> Option<()> {
+    pub(crate) fn spend(&mut self, step: &Step) -> Option<()> {
         let has_fault = matches!(step, Step::Audit(_, Some(_)) | Step::Routine(_, Some(_)));
         self.steps = self.steps.checked_sub(1)?;
         self.faults = self.faults.checked_sub(has_fault.into())?;
@@ -116,6 +126,8 @@ pub(crate) struct World {
     pub(crate) callers: Callers,
     pub(crate) has_replaced_confirmed_state: bool,
     pub(crate) has_kept_two_states: bool,
+    /// Present in the model of rollouts, which takes them after each step.
+    pub(crate) events: Option<Vec<Event>>,
 }
 
 impl World {
@@ -137,6 +149,7 @@ impl World {
             callers: Callers::default(),
             has_replaced_confirmed_state: false,
             has_kept_two_states: false,
+            events: None,
         };
 
         if let Bug::ReplicaPanics(id) = bug {
@@ -294,7 +307,7 @@ impl World {
             }
             Step::KeepState(id) => {
                 let node = self.nodes.get_mut(&id).map(Arc::make_mut)?;
-                self.chosen.push(node.standing.choose().then(|| node.state.effects.clone())?);
+                self.chosen.push(node.status.choose().then(|| node.state.effects.clone())?);
             }
         }
         self.answer_callers();
@@ -329,21 +342,28 @@ impl World {
 
     pub(crate) fn advance(&mut self, id: ReplicaId, slot: Slot) {
         let node = self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk");
+        let known = node.state.effects.len();
         node.advance(&self.commands, slot);
+
+        let effects = &node.state.effects;
+        let applied =
+            (known..effects.len()).map(|last| Event::Applied(id, effects[..=last].to_vec()));
+        self.events.iter_mut().for_each(|events| events.extend(applied.clone()));
     }
 
     /// Returns the digest of a replay from a confirmed snapshot, or from the initial state.
     pub(crate) fn replay_from_agreed_state(&self, id: ReplicaId) -> Option<u64> {
         let node = &self.nodes[&id];
         let is_agreed =
-            node.standing.is_confirmed() && node.confirmed.starts_with(&node.snapshot.effects);
+            node.status.is_confirmed() && node.confirmed.starts_with(&node.snapshot.effects);
         let initial = (self.trimmed == Slot::ZERO).then(State::default);
         let mut state = is_agreed.then(|| node.snapshot.clone()).or(initial)?;
         state.advance(&self.commands, node.state.slot, node.effect);
         Some(state.fingerprint(node.release).digest())
     }
 
-    pub(crate) fn note_confirmed(&mut self, id: ReplicaId) {
+    pub(crate) fn note_confirmed(&mut self, id: ReplicaId, slot: Slot) {
+        self.events.iter_mut().for_each(|events| events.push(Event::Confirmed(id, slot)));
         let node = self.node(id);
         node.confirmed.clone_from(&node.state.effects);
         self.check_rejections(id);
@@ -355,11 +375,14 @@ impl World {
         self.has_replaced_confirmed_state |= !is_allowed;
 
         self.restore(id, state);
-        self.node(id).standing.on_repaired();
+        self.node(id).status.on_repaired();
     }
 
     pub(crate) fn restore(&mut self, id: ReplicaId, state: State) {
         let node = self.nodes.get_mut(&id).map(Arc::make_mut).expect("the replica has its disk");
+        if let Some(events) = &mut self.events {
+            events.push(Event::Replaced(id, node.state.clone(), state.slot));
+        }
         node.restore(&self.commands, state);
     }
 }

@@ -3,7 +3,7 @@
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_core::membership::{KeyPin, Member, Membership};
 
-use crate::service::protocol::description::{Description, Standing, View};
+use crate::service::protocol::description::{Description, NodeState, View};
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{self, Profile, Source};
 use crate::world::{MACHINES, Origin, Set, Stage, World};
@@ -53,8 +53,8 @@ pub(crate) fn lineage_of(node: &mut Description) -> &mut Lineage {
 pub(crate) fn describe(world: &World, at: usize, mut lineage: Lineage) -> Description {
     let node = world.nodes[at];
     let mut profile = Profile { peers: addresses(node.peers), ..Profile::default() };
-    let standing = if node.stage == Stage::Empty {
-        Standing::Empty { founders: profile.peers.clone(), has_waited: true, contact: None }
+    let node_state = if node.stage == Stage::Empty {
+        NodeState::Empty { founders: profile.peers.clone(), has_waited: true, contact: None }
     } else {
         let index = world.cluster_at(at);
         let cluster = world.clusters[index];
@@ -72,7 +72,7 @@ pub(crate) fn describe(world: &World, at: usize, mut lineage: Lineage) -> Descri
         profile.is_unstarted = node.stage == Stage::Unstarted;
         profile.connected = world.running(index).minus(Set::of(at)).iter().map(id).collect();
         lineage.cluster = Some(cluster_id(index));
-        Standing::Member(View {
+        NodeState::Member(View {
             cluster: cluster_id(index),
             replica: id(at),
             membership: membership.expect("the voters are distinct"),
@@ -85,7 +85,7 @@ pub(crate) fn describe(world: &World, at: usize, mut lineage: Lineage) -> Descri
         key: key(at, node.disk),
         codec: String::new(),
         is_host: false,
-        standing,
+        node_state,
         profile: Some(Profile { lineage: Some(lineage), ..profile }),
     }
 }

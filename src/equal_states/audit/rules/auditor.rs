@@ -148,13 +148,22 @@ impl Check {
     }
 
     /// Gives each replica that is repaired from a confirmed state the past of that state.
-    fn pass_on_pasts(&self, group: &impl Group, verdict: &Verdict, outputs: &mut Vec<Output>) {
+    ///
+    /// That includes this check's own confirmation. Suppose that it confirms A and C, and repairs B.
+    /// C crashes before it has recorded that. B and C could then answer as a majority, and still lose to A.
+    fn pass_on_pasts(
+        &self,
+        group: &impl Group,
+        verdict: &Verdict,
+        confirmed: Option<&Past>,
+        outputs: &mut Vec<Output>,
+    ) {
         for &Loser { id, source, .. } in &verdict.losers {
             if let Some(source) = source.map(|source| &self.reports[&source])
                 && source.served_through() > 0
                 && group.is_audited(id) == Some(true)
             {
-                let frame = AuditFrame::PastOfSource(source.past.clone());
+                let frame = AuditFrame::PastOfSource(confirmed.or(source.past.as_ref()).cloned());
                 outputs.push(Output::Send(id, self.slot, frame));
             }
         }
@@ -397,8 +406,9 @@ impl Auditor {
             return;
         }
 
-        check.pass_on_pasts(group, &verdict, outputs);
-        if let Some(past) = check.confirmed_past(&verdict, group.members(), lacks_reports) {
+        let confirmed = check.confirmed_past(&verdict, group.members(), lacks_reports);
+        check.pass_on_pasts(group, &verdict, confirmed.as_ref(), outputs);
+        if let Some(past) = confirmed {
             check.confirm(group, &verdict, &past, outputs);
         }
         // A leader whose peers have just gone has been compared with nothing.
@@ -533,10 +543,10 @@ impl Auditor {
 
         let mut actions: Vec<_> =
             verdict.kept.iter().filter_map(|(id, change)| Some((*id, (*change)?))).collect();
-        for &Loser { id, field, source, is_outranked } in &verdict.losers {
+        for &Loser { id, field, source, is_outdated } in &verdict.losers {
             let Some(source) = source.filter(|_| may_repair) else {
                 let action = match verdict.impasse {
-                    Some(Impasse::Dispute) => Action::Suspend { field, is_outranked },
+                    Some(Impasse::Dispute) => Action::Suspend { field, is_outdated },
                     Some(Impasse::ChangedReplay) => Action::Refuse,
                     None => Action::Withdraw { field },
                 };
@@ -690,7 +700,7 @@ mod tests {
     #[test]
     fn repairs_beyond_the_burst_wait_while_their_replicas_stay_withdrawn() {
         let [source, id] = [1, 2].map(ReplicaId::new);
-        let losers = vec![Loser { id, field: None, source: Some(source), is_outranked: false }];
+        let losers = vec![Loser { id, field: None, source: Some(source), is_outdated: false }];
         let verdict =
             Verdict { kept: vec![(source, None)], losers, has_majority: false, impasse: None };
         let repair = [(id, Action::Repair { field: None, source }), (source, Action::Snapshot)];

@@ -29,9 +29,9 @@ pub(crate) enum Action {
     Snapshot,
     /// Stop serving.
     Withdraw { field: Option<u16> },
-    /// Stop serving until there is evidence for one of the states that differ. A state is outranked
+    /// Stop serving until there is evidence for one of the states that differ. A state is outdated
     /// if another has a confirmation that it lacks.
-    Suspend { field: Option<u16>, is_outranked: bool },
+    Suspend { field: Option<u16>, is_outdated: bool },
     /// Stop serving: a replay has changed the state, and no voter has the earlier one.
     Refuse,
     /// Stop serving, and replace the state with a snapshot of `source`.
@@ -60,7 +60,7 @@ impl Marker {
             Action::Repair { field, source } => (7, field, source.number()),
             Action::KeepAsUnanimous => (8, None, 0),
             Action::Check(Depth::Replay) => (9, None, 0),
-            Action::Suspend { field, is_outranked } => (10, field, u16::from(is_outranked)),
+            Action::Suspend { field, is_outdated } => (10, field, u16::from(is_outdated)),
             Action::Refuse => (11, None, 0),
         };
         let code = if self.subject == Subject::Tables { code | TABLES } else { code };
@@ -100,7 +100,7 @@ impl Marker {
             7 => Action::Repair { field, source: ReplicaId::new(source) },
             8 => Action::KeepAsUnanimous,
             9 => Action::Check(Depth::Replay),
-            10 => Action::Suspend { field, is_outranked: source == 1 },
+            10 => Action::Suspend { field, is_outdated: source == 1 },
             11 => Action::Refuse,
             _ => return None,
         };
@@ -125,8 +125,8 @@ mod tests {
             (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
             (Action::KeepAsUnanimous, 0xffff_0008_ffff_0000),
             (Action::Check(Depth::Replay), 0xffff_0009_ffff_0000),
-            (Action::Suspend { field: Some(2), is_outranked: false }, 0xffff_000a_0002_0000),
-            (Action::Suspend { field: Some(2), is_outranked: true }, 0xffff_000a_0002_0001),
+            (Action::Suspend { field: Some(2), is_outdated: false }, 0xffff_000a_0002_0000),
+            (Action::Suspend { field: Some(2), is_outdated: true }, 0xffff_000a_0002_0001),
             (Action::Refuse, 0xffff_000b_ffff_0000),
         ];
 

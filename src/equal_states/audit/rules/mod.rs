@@ -1,11 +1,12 @@
 //! Every decision of an audit, as one state machine without I/O: [`Audit`].
 //!
-//! The apply task feeds its [`Standing`] with markers, and carries out the [`Task`]s. The driver
+//! The apply task feeds its [`AuditStatus`] with markers, and carries out the [`Task`]s. The driver
 //! feeds it with frames and the time, and carries out the [`Output`]s and [`Proposal`]s.
 //!
 //! # Invariants
 //!
-//! - This folder imports only the rules on copies, because verify/model/audits compiles it too.
+//! - This folder imports only the rules on copies and on showing state,
+//!   because verify/model/audits compiles it too.
 
 mod auditor;
 mod budget;
@@ -14,7 +15,7 @@ mod marker;
 mod panics;
 mod past;
 mod report;
-mod standing;
+mod status;
 mod verdict;
 mod verification;
 
@@ -33,8 +34,8 @@ pub(crate) use self::past::Past;
 pub(crate) use self::report::{
     AuditFrame, Evidence, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
 };
-pub(crate) use self::standing::{
-    Choice, Findings, RecordHead, Remedy, Replayed, Standing, Stop, Task,
+pub(crate) use self::status::{
+    AuditStatus, Choice, Findings, RecordHead, Remedy, Replayed, Stop, Task,
 };
 use self::verification::Wait;
 use crate::equal_states::copies::{Reason, may_replace};
@@ -134,7 +135,7 @@ pub(crate) enum Output {
 /// One replica's part in its group's audits.
 #[derive(Debug)]
 pub(crate) struct Audit {
-    pub(crate) standing: Standing,
+    pub(crate) status: AuditStatus,
     auditor: Auditor,
     wait: Option<Wait>,
     panic_wait: Option<PanicWait>,
@@ -145,9 +146,9 @@ pub(crate) struct Audit {
 
 impl Audit {
     /// With `may_guess`, this replica as a leader chooses a state where it would otherwise wait.
-    pub(crate) fn new(standing: Standing, cpu: Budget, may_guess: bool) -> Self {
-        let auditor = Auditor::new(standing.subject(), cpu, may_guess);
-        Self { standing, auditor, wait: None, panic_wait: None, unsent: None, outputs: Vec::new() }
+    pub(crate) fn new(status: AuditStatus, cpu: Budget, may_guess: bool) -> Self {
+        let auditor = Auditor::new(status.subject(), cpu, may_guess);
+        Self { status, auditor, wait: None, panic_wait: None, unsent: None, outputs: Vec::new() }
     }
 
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
@@ -170,7 +171,7 @@ impl Audit {
     }
 
     pub(crate) fn on_inspected(&mut self, group: &impl Group, inspected: Inspected, now: Time) {
-        self.standing.note_peers(group.incarnations());
+        self.status.note_peers(group.incarnations());
         self.auditor.note_cost(&inspected, now);
         self.wait_at_least_until(now.after(self.peer_timeout(group) * 2));
         self.unsent = Some((inspected.slot, Box::new(inspected.report)));
@@ -183,18 +184,18 @@ impl Audit {
         slot: Slot,
         frame: AuditFrame,
     ) {
-        let before = (self.standing.is_unverified(), self.standing.unconfirmed_panic());
+        let before = (self.status.is_unverified(), self.status.unconfirmed_panic());
         match frame {
             AuditFrame::ReportWithPast(..) => {
                 let mut report = frame.into_report().expect("this frame holds a report");
-                report.is_recomputed = self.standing.subject() == Subject::App
+                report.is_recomputed = self.status.subject() == Subject::App
                     && core::mem::take(&mut report.is_panic_inherited);
                 self.auditor.on_report(group, from, slot, report);
             }
             AuditFrame::Recheck => self.auditor.on_request(group, from, slot),
             AuditFrame::ConfirmedWithPast(past) => self.on_confirmed(group, slot, past),
-            AuditFrame::PastOfSource(past) => self.standing.on_past_of_source(slot, past),
-            AuditFrame::Verified if !group.is_being_replaced() => self.standing.on_verified(slot),
+            AuditFrame::PastOfSource(past) => self.status.on_past_of_source(slot, past),
+            AuditFrame::Verified if !group.is_being_replaced() => self.status.on_verified(slot),
             AuditFrame::Verified
             | AuditFrame::Retired0
             | AuditFrame::Retired1
@@ -202,10 +203,10 @@ impl Audit {
             | AuditFrame::Retired5
             | AuditFrame::Turn(_)
             | AuditFrame::Skip(_)
-            | AuditFrame::Opinion(_) => {}
+            | AuditFrame::Digest(_) => {}
         }
 
-        if before != (self.standing.is_unverified(), self.standing.unconfirmed_panic()) {
+        if before != (self.status.is_unverified(), self.status.unconfirmed_panic()) {
             self.outputs.push(Output::ResumeRequests);
         }
     }
@@ -213,7 +214,7 @@ impl Audit {
     fn on_confirmed(&mut self, group: &impl Group, slot: Slot, past: Past) {
         self.outputs.push(Output::Confirmed(slot));
         if !group.is_being_replaced() {
-            self.standing.on_confirmed(slot, Some(past));
+            self.status.on_confirmed(slot, Some(past));
         }
     }
 
@@ -222,7 +223,7 @@ impl Audit {
         if let Some(leader) = group.leader().map(Ballot::leader)
             && group.is_audited(leader) == Some(true)
         {
-            let is_app = self.standing.subject() == Subject::App;
+            let is_app = self.status.subject() == Subject::App;
             let slot = if is_app { Slot::ZERO } else { applied };
             if leader == group.id() {
                 self.auditor.on_request(group, (leader, group.incarnation()), slot);
@@ -234,7 +235,7 @@ impl Audit {
 
     /// Handles a peer's copy of `slot`, which may have skipped a check that the leader waits for.
     pub(crate) fn on_copied(&mut self, group: &impl Group, slot: Slot) {
-        if self.standing.is_diverged() && !group.is_repairing() {
+        if self.status.is_diverged() && !group.is_repairing() {
             self.request_check(group, slot);
         }
     }
@@ -243,14 +244,14 @@ impl Audit {
     pub(crate) fn accepts_source(&self, group: &impl Group, source: ReplicaId) -> bool {
         let has_source_restarted = group
             .incarnations()
-            .any(|(id, now)| id == source && self.standing.has_restarted(id, now));
+            .any(|(id, now)| id == source && self.status.has_restarted(id, now));
         may_replace(Reason::Verdict { has_source_restarted })
     }
 
     /// Returns whether a majority with another digest stops this replica, although audits compare
     /// it with them. Those weigh more than the numbers, so they decide first. Rule H2.
     pub(crate) fn yields_to_majority(&self) -> bool {
-        self.standing.subject() == Subject::App && self.standing.has_lost()
+        self.status.subject() == Subject::App && self.status.has_lost()
     }
 
     /// Advances as far as it can. If the result is proposed, the next input is [`Audit::on_proposed`].
@@ -264,10 +265,10 @@ impl Audit {
         }
 
         if group.peers().is_empty() {
-            self.standing.confirm_only_member(group.id());
+            self.status.confirm_only_member(group.id());
         }
         self.auditor.judge_check(group, &mut self.outputs, now);
-        self.auditor.schedule_check(group, self.standing.is_diverged(), now);
+        self.auditor.schedule_check(group, self.status.is_diverged(), now);
         self.auditor.proposal(group, now)
     }
 
@@ -279,7 +280,7 @@ impl Audit {
         now: Time,
     ) {
         self.auditor.on_proposed(group, proposal, slot, now);
-        self.auditor.schedule_check(group, self.standing.is_diverged(), now);
+        self.auditor.schedule_check(group, self.status.is_diverged(), now);
     }
 
     fn send_report(&mut self, group: &impl Group) {

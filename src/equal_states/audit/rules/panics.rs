@@ -19,14 +19,13 @@ pub(super) struct PanicWait {
 impl Audit {
     /// Returns whether a missing comparison makes the replica unready.
     pub(crate) fn is_unready(&self) -> bool {
-        self.standing.is_unverified()
-            || self.panic_wait.as_ref().is_some_and(|wait| wait.is_overdue)
+        self.status.is_unverified() || self.panic_wait.as_ref().is_some_and(|wait| wait.is_overdue)
     }
 
     pub(super) fn tend_panic(&mut self, group: &impl Group, now: Time) {
         let wait = self.panic_wait.take();
         // A verdict decides when a diverged replica serves.
-        let Some(slot) = self.standing.unconfirmed_panic().filter(|_| !self.standing.is_diverged())
+        let Some(slot) = self.status.unconfirmed_panic().filter(|_| !self.status.is_diverged())
         else {
             return;
         };

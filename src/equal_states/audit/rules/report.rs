@@ -141,7 +141,7 @@ pub(crate) struct Report {
     pub(crate) past: Option<Past>,
     /// Whether the replica is suspended, and another had a confirmation that it lacks.
     #[serde(skip)]
-    pub(crate) is_outranked: bool,
+    pub(crate) is_outdated: bool,
     /// Whether the replica has applied no command since its last confirmation.
     #[serde(skip)]
     pub(crate) is_idle: bool,
@@ -217,7 +217,7 @@ pub(crate) enum AuditFrame {
     Retired5,
     /// The receiver's tables may serve.
     Verified,
-    /// With the report's `past`, `is_outranked`, `is_idle`, `is_panic_inherited` and `panicked_at`.
+    /// With the report's `past`, `is_outdated`, `is_idle`, `is_panic_inherited` and `panicked_at`.
     ReportWithPast(Box<Report>, Box<Evidence>, Option<Past>, [bool; 3], Option<u64>),
     /// More than half of all members had the receiver's state, which now has this past.
     ConfirmedWithPast(Past),
@@ -226,7 +226,7 @@ pub(crate) enum AuditFrame {
     /// About no check: an encoded frame of the rules on panics.
     Skip(Vec<u8>),
     /// About no check: the digest of the sender's tables after that slot, or `None` if it abstains.
-    Opinion(Option<u128>),
+    Digest(Option<u128>),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -242,7 +242,7 @@ impl AuditFrame {
         let past = report.past.take();
         let panicked_at = report.panicked_at;
         let of_subject = report.is_panic_inherited || report.is_recomputed;
-        let flags = [report.is_outranked, report.is_idle, of_subject];
+        let flags = [report.is_outdated, report.is_idle, of_subject];
         Self::ReportWithPast(report, evidence, past, flags, panicked_at)
     }
 
@@ -250,11 +250,11 @@ impl AuditFrame {
         let Self::ReportWithPast(report, evidence, past, flags, panicked_at) = self else {
             return None;
         };
-        let [is_outranked, is_idle, is_panic_inherited] = flags;
+        let [is_outdated, is_idle, is_panic_inherited] = flags;
         Some(Report {
             evidence: Some(*evidence),
             past,
-            is_outranked,
+            is_outdated,
             is_idle,
             panicked_at,
             is_panic_inherited,

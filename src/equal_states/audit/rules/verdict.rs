@@ -40,12 +40,12 @@ pub(crate) struct Loser {
     pub(crate) field: Option<u16>,
     /// A kept replica whose state may replace its own.
     pub(crate) source: Option<ReplicaId>,
-    pub(crate) is_outranked: bool,
+    pub(crate) is_outdated: bool,
 }
 
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct Verdict {
-    /// In order of preference, each with the change to its standing.
+    /// In order of preference, each with the change to its status.
     pub(crate) kept: Vec<(ReplicaId, Option<Action>)>,
     pub(crate) losers: Vec<Loser>,
     /// Whether more than half of all members are kept, or after a panic, of the voters.
@@ -63,7 +63,7 @@ struct Candidate<'a> {
     /// The number of reports that do not differ from this one.
     support: usize,
     /// Whether a state that differs has a confirmation or an answered command that this one lacks.
-    is_outranked: bool,
+    is_outdated: bool,
     is_lossy: bool,
     /// Whether it is lossy because a state that differs was recomputed from an earlier slot.
     is_partial: bool,
@@ -121,7 +121,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
             report,
             state,
             support: agreeing().count(),
-            is_outranked: false,
+            is_outdated: false,
             is_lossy: is_lossy || is_partial,
             is_partial,
             evidence,
@@ -130,23 +130,23 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
         });
     }
     mark_unchecked_replays(&mut candidates);
-    mark_outranked(&mut candidates);
+    mark_outdated(&mut candidates);
     mark_unshared_panics(&mut candidates);
 
     candidates.sort_by_key(|candidate| {
-        let Candidate { id, report, is_lossy, has_lost, is_changed, is_outranked, .. } = *candidate;
+        let Candidate { id, report, is_lossy, has_lost, is_changed, is_outdated, .. } = *candidate;
         let weight = (candidate.yields(electorate), Reverse(candidate.support));
         let may_be_lossy = report.provenance != Provenance::Complete;
         let follows = id != electorate.leader;
         let tie_break =
-            (may_be_lossy, is_outranked, !report.was_confirmed, report.restored, follows);
+            (may_be_lossy, is_outdated, !report.was_confirmed, report.restored, follows);
         (is_changed, has_lost, is_lossy, weight, report.is_diverged, tie_break)
     });
     candidates
 }
 
 /// Marks the states that do not include the past of each state that differs. Rule H19.
-fn mark_outranked(candidates: &mut [Candidate<'_>]) {
+fn mark_outdated(candidates: &mut [Candidate<'_>]) {
     let all = candidates.to_vec();
     for candidate in candidates {
         // The past of a changed replay is that of its record, which a repair would replace.
@@ -168,7 +168,7 @@ fn mark_outranked(candidates: &mut [Candidate<'_>]) {
                 || allies.iter().any(|ally| has_served_as_long(ally.report))
         };
         let mut protected = rivals.iter().filter(|rival| candidate.is_lossy || !rival.is_lossy);
-        candidate.is_outranked = protected.any(|rival| !is_included(rival.report));
+        candidate.is_outdated = protected.any(|rival| !is_included(rival.report));
     }
 }
 
@@ -177,7 +177,7 @@ fn mark_outranked(candidates: &mut [Candidate<'_>]) {
 fn mark_unshared_panics(candidates: &mut [Candidate<'_>]) {
     let all = candidates.to_vec();
     let has_served_on = |one: &&Candidate<'_>| {
-        let is_in_doubt = one.has_lost || one.is_changed || one.is_outranked;
+        let is_in_doubt = one.has_lost || one.is_changed || one.is_outdated;
         one.report.was_confirmed && !one.report.has_panicked() && !is_in_doubt
     };
     let has_own_panic =
@@ -191,7 +191,7 @@ fn mark_unshared_panics(candidates: &mut [Candidate<'_>]) {
     for candidate in candidates {
         let (rivals, allies): (Vec<&Candidate<'_>>, Vec<_>) =
             all.iter().partition(|other| candidate.state.differs_from(other.state));
-        candidate.is_outranked |= allies.iter().any(has_own_panic)
+        candidate.is_outdated |= allies.iter().any(has_own_panic)
             && allies.iter().all(has_waited)
             && rivals.iter().any(has_served_on);
     }
@@ -264,28 +264,49 @@ fn kept_on_evidence<'a>(ranked: &[Candidate<'a>], electorate: Electorate) -> Vec
     let kept = first.map_or_default(|first| kept_beside(first, ranked));
 
     // An absent voter may hold the state that was preferred to this one.
-    let was_passed_over = |one: &Candidate<'_>| one.has_lost || one.report.is_outranked;
+    let was_passed_over = |one: &Candidate<'_>| one.has_lost || one.report.is_outdated;
     let is_in_doubt = electorate.absent > 0
         && kept.iter().any(was_passed_over)
         && kept.iter().all(|one| was_passed_over(one) || one.report.served_through() == 0);
-    // That majority may have answered the command, whatever confirmation it has missed. Rule H23.
-    let is_replaced = |one: &&Candidate<'_>| {
-        one.report.served_through() > 0 && kept.iter().all(|other| other.id != one.id)
-    };
-    let is_lone_panic = kept.iter().any(|one| one.report.has_panicked())
-        && ranked.iter().filter(is_replaced).filter(|one| !one.is_changed && !one.has_lost).count()
-            > kept.len();
     // An absent voter may recompute its state from an earlier slot than any of these. Rule H29.
     let awaits_recomputation = electorate.absent > 0
         && kept.iter().all(|one| one.report.is_recomputed && one.report.restored > 0)
         && (kept.iter().all(|one| one.evidence.is_suspended)
             || ranked.iter().any(|one| one.is_partial));
     let is_disputed = !contenders.is_empty() && winner.is_none()
-        || kept.iter().any(|one| one.is_outranked)
+        || kept.iter().any(|one| one.is_outdated)
         || is_in_doubt
-        || is_lone_panic
+        || may_replace_answers(&kept, ranked, electorate)
         || awaits_recomputation;
     if is_disputed && !electorate.may_guess { Vec::new() } else { kept }
+}
+
+/// Returns whether a verdict would replace a majority that may have answered from its state, and is
+/// outdated only because it has missed a confirmation, in a lost notice or a crash. Rules H23 and H28.
+fn may_replace_answers(
+    kept: &[Candidate<'_>],
+    ranked: &[Candidate<'_>],
+    electorate: Electorate,
+) -> bool {
+    let is_replaced = |one: &&Candidate<'_>| {
+        kept.iter().all(|other| other.id != one.id) && !one.is_changed && !one.has_lost
+    };
+    let replaced = || ranked.iter().filter(is_replaced);
+    let served = || replaced().filter(|one| one.report.served_through() > 0);
+    if kept.iter().any(|one| one.report.has_panicked()) && served().count() > kept.len() {
+        return true;
+    }
+
+    // A majority that has restarted could also be a replay, unless the minority was outvoted before.
+    let was_outvoted = kept.iter().all(|one| one.report.is_outdated);
+    let has_answered = |one: &Candidate<'_>| {
+        let is_majority = was_outvoted || one.report.was_confirmed && one.support > kept.len();
+        // Tables answer nothing after a panic until it is confirmed (H22).
+        is_majority && !one.is_lossy && !one.report.has_panicked()
+    };
+    electorate.subject == Subject::Tables
+        && replaced().count() > kept.len()
+        && served().any(has_answered)
 }
 
 /// Returns `first`, and each state that does not differ from one that was kept before it.
@@ -350,7 +371,7 @@ impl Candidate<'_> {
     /// Returns whether the state gives way to one that includes its past, whatever their numbers. An
     /// app's state does not, because the other one may have been changed in memory since.
     fn yields(&self, electorate: Electorate) -> bool {
-        self.is_outranked && electorate.subject == Subject::Tables
+        self.is_outdated && electorate.subject == Subject::Tables
     }
 
     /// Returns whether the state may be kept without agreeing with another kept one.
@@ -368,7 +389,7 @@ impl Candidate<'_> {
         is_independent && !self.has_lost && !self.is_changed
     }
 
-    /// Returns the change to the standing of a kept replica.
+    /// Returns the change to the status of a kept replica.
     fn change(&self, kept: &[Self], members: usize) -> Option<Action> {
         // Only one program compares all of a state.
         let equals = || kept.iter().filter(|other| other.state.has_program_of(self.state));
@@ -398,7 +419,7 @@ impl Candidate<'_> {
             id: self.id,
             field: field.map(|index| index as u16),
             source: source.filter(|_| !will_stop).map(|source| source.id),
-            is_outranked: self.is_outranked,
+            is_outdated: self.is_outdated,
         }
     }
 }

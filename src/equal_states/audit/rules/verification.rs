@@ -9,6 +9,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Slot, Time};
 
 use super::{Audit, Group, Output};
+use crate::equal_states::visibility::{AuditFacts, Verification};
 
 #[derive(Debug)]
 pub(super) struct Wait {
@@ -52,11 +53,14 @@ fn extend(wait: Option<Wait>, group: &impl Group, now: Time) -> Wait {
 }
 
 impl Audit {
-    /// Returns whether reads wait for a comparison. Those of a diverged state are rejected instead.
-    pub(crate) fn holds_reads(&self) -> bool {
+    /// Returns what the rule on showing state needs to know.
+    pub(crate) fn facts(&self) -> AuditFacts {
+        let mut facts = self.status.facts();
         let is_over = self.wait.as_ref().is_some_and(|wait| wait.ask_at.is_none());
-        let has_panicked = self.standing.unconfirmed_panic().is_some();
-        (self.standing.is_unverified() && !is_over || has_panicked) && !self.standing.is_diverged()
+        if is_over && facts.verification == Verification::Awaited {
+            facts.verification = Verification::Leaderless;
+        }
+        facts
     }
 
     pub(super) fn asks_at(&self) -> Option<Time> {
@@ -73,7 +77,7 @@ impl Audit {
     pub(super) fn tend_verification(&mut self, group: &impl Group, now: Time) {
         let wait = self.wait.take();
         // A verdict decides when a diverged replica serves.
-        if !self.standing.is_unverified() || self.standing.is_diverged() {
+        if !self.status.is_unverified() || self.status.is_diverged() {
             return;
         }
         if is_never_compared(group) {
@@ -99,7 +103,7 @@ impl Audit {
     }
 
     fn end_verification(&mut self) {
-        self.standing.verify();
+        self.status.verify();
         self.outputs.push(Output::ResumeRequests);
     }
 }

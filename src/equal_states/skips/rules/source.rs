@@ -147,8 +147,8 @@ impl Skips {
         let is_suspect = own.is_unverified && (may_be_wrong || own.differs_from(asker));
         let is_outvoted = self.is_outvoted(members, slot, asker) && asker.past.includes(&own.past);
         // A lost notice can outrank the right tables too, so their answer stands until a verdict.
-        let is_outranked = own.differs_from(asker) && !own.past.includes(&asker.past);
-        let suspends = !own.is_in_doubt && (is_suspect || is_outvoted || is_outranked);
+        let is_outdated = own.differs_from(asker) && !own.past.includes(&asker.past);
+        let suspends = !own.is_in_doubt && (is_suspect || is_outvoted || is_outdated);
 
         let has_shown_nothing = own.is_unverified && !self.trail.is_copy;
         let stays_silent = (suspends || own.is_in_doubt) && !own.is_chosen;

@@ -106,7 +106,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     let mut conn = ServerConn::new(server.welcome(), server.limits());
     let mut running = Running { runner: None, others: FutureSet::new() };
     let mut buffer = vec![0; READ_BYTES];
-    let mut stops = server.shared.stopped.subscribe();
+    let mut stops = server.shared.watch_stop();
     // All links of the node share the channel's locks, so each begins to wait only once.
     let mut stopped = pin!(async { drop(stops.wait_for(Option::is_some).await) });
     let mut has_stopped = false;
@@ -206,7 +206,7 @@ async fn wait_until(limit: Option<Instant>) {
 
 impl Server {
     fn welcome(&self) -> Welcome {
-        let leader = self.shared.events.borrow().leader.map(Ballot::leader);
+        let leader = self.shared.events().leader.map(Ballot::leader);
         let frame_max = self.shared.command_bytes_max.saturating_add(HEAD_BYTES);
         Welcome {
             cluster: self.identity.cluster,

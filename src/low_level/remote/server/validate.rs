@@ -27,7 +27,7 @@ impl<M: StateMachine> NodeExecutor<M> {
             may_have_loss |= is_suspect;
         }
 
-        match self.shared.checker.get().filter(|_| may_have_loss) {
+        match self.shared.checker().filter(|_| may_have_loss) {
             Some(checker) => checker
                 .check_remote(&payload, removes_defaults)
                 .map_err(|what| self.unsupported(checker, what)),
@@ -45,7 +45,7 @@ impl<M: StateMachine> NodeExecutor<M> {
     }
 
     fn undecodable(&self, payload: &Payload, error: CodecError) -> ClientError {
-        match self.shared.checker.get().filter(|_| compat::is_well_formed(payload)) {
+        match self.shared.checker().filter(|_| compat::is_well_formed(payload)) {
             Some(checker) => {
                 let objection = checker.check_remote(payload, true).err();
                 self.unsupported(checker, objection.unwrap_or(error.0))

@@ -15,6 +15,7 @@ use paxos_core::ids::{Incarnation, ReplicaId, Time};
 use paxos_core::port::Lane;
 use paxos_core::replica::Replica;
 
+use crate::equal_states::visibility::Visible;
 use crate::runtime::compat::{Checker, ReleaseId, without_defaults};
 use crate::runtime::driver::env::ELSEWHERE;
 use crate::runtime::driver::links::upgrade::COMMAND_CHECKS;
@@ -149,18 +150,16 @@ impl Approvals {
         &mut self,
         deps: &mut Deps<'_>,
         arrived: &mut Vec<Request>,
-        is_stuck: bool,
+        visible: Visible,
         now: Time,
     ) {
         // No reply could leave while the state is in doubt (H18, H22, H25). A command that is held
         // here is not in the log yet, so it can still be rejected, and tried on another node.
-        let is_waiting = deps.env.shared.is_unverified()
-            || deps.env.shared.unconfirmed_panic().is_some()
-            || is_stuck;
-        if is_waiting && !deps.env.shared.refuses_requests() {
+        if visible == Visible::Wait {
             return self.hold_arrived(arrived);
         }
-        let checker = deps.env.shared.checker.get().filter(|_| !is_waiting).cloned();
+        // A command that is about to be refused needs no approval.
+        let checker = deps.env.shared.checker().filter(|_| visible == Visible::ALL).cloned();
         let Some(checker) = checker else {
             if !self.is_empty() {
                 arrived.splice(..0, self.drain());
@@ -186,7 +185,7 @@ impl Approvals {
         payload: &mut Payload,
         now: Time,
     ) -> Result<bool, Rejection> {
-        let Some(checker) = deps.env.shared.checker.get().cloned() else { return Ok(true) };
+        let Some(checker) = deps.env.shared.checker().cloned() else { return Ok(true) };
         self.forget_outdated_approvals(deps, &checker, now);
 
         let mut question = self.timer.take();
@@ -479,7 +478,7 @@ impl Approvals {
     }
 
     pub(super) fn send_lineage(env: &Env, links: &mut Links, to: ReplicaId) {
-        if let Some(checker) = env.shared.checker.get().cloned() {
+        if let Some(checker) = env.shared.checker().cloned() {
             let frame = CompatFrame::Lineage(checker.lineage_and_program());
             Self::send_compat(env, links, &checker, to, Lane::Control, frame);
         }
@@ -494,7 +493,7 @@ impl Approvals {
         frame: CompatFrame,
         now: Time,
     ) {
-        let Some(checker) = deps.env.shared.checker.get().cloned() else { return };
+        let Some(checker) = deps.env.shared.checker().cloned() else { return };
 
         let release = ReleaseId(release);
         self.unresponsive.remove(&from);

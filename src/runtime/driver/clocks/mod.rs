@@ -5,7 +5,6 @@
 
 mod log_time;
 
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -43,7 +42,7 @@ pub(super) struct ClockWatch {
 
 impl ClockWatch {
     pub(super) fn new(replica: &Replica, shared: &Shared, now: Time) -> Self {
-        shared.clock_at_start.store(replica.log_clock().millis(), Ordering::Relaxed);
+        shared.init_clock_at_start(replica.log_clock());
         Self {
             time: LogTime::new(replica.log_clock(), now),
             sent: BTreeMap::new(),

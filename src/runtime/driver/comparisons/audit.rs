@@ -7,7 +7,6 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use paxos_core::port::DiskSpace;
 
-use super::agreement::release_through;
 use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
@@ -30,7 +29,7 @@ impl Comparisons {
 
     /// Gives the audit an input, and carries out its outputs.
     fn drive_audit(&mut self, deps: &mut Deps<'_>, input: impl FnOnce(&mut Audit, &View<'_>)) {
-        if let Some(audit) = deps.env.shared.audit.get() {
+        if let Some(audit) = deps.env.shared.audit() {
             let ((), outputs) = audit.drive(|audit| input(audit, &self.view(deps)));
             self.carry_out_audit(deps, outputs);
         }
@@ -42,7 +41,7 @@ impl Comparisons {
                 Output::Send(to, slot, frame) => self.send_audit(deps, to, slot, frame),
                 Output::Confirmed(slot) => {
                     self.confirm_state(deps.env, slot);
-                    release_through(deps.env, slot);
+                    super::agreement::on_confirmed(deps.env, slot);
                     deps.env.mark_status_changed();
                 }
                 Output::ResumeRequests => {
@@ -66,9 +65,9 @@ impl Comparisons {
 
     /// Records the slot from which this node has run beside a release without audits.
     pub(crate) fn note_unaudited_peer(deps: &Deps<'_>, peer: ReplicaId) {
-        if let Some(audit) = deps.env.shared.audit.get()
+        if let Some(audit) = deps.env.shared.audit()
             && deps.links.releases().omits(peer, AUDITS)
-            && audit.change(|standing| standing.on_unaudited_peer(deps.replica.committed()))
+            && audit.change(|status| status.on_unaudited_peer(deps.replica.committed()))
         {
             // If this fails, the next snapshot tries again and reports the error.
             spawn_boxed(Arc::clone(audit).store());
@@ -91,8 +90,8 @@ impl Comparisons {
         slot: Slot,
         frame: AuditFrame,
     ) {
-        if let AuditFrame::Opinion(opinion) = frame {
-            return self.on_peer_opinion(deps, from, slot, opinion);
+        if let AuditFrame::Digest(digest) = frame {
+            return self.on_peer_tables(deps, from, slot, digest);
         }
         self.drive_audit(deps, |audit, group| audit.on_frame(group, (from, origin), slot, frame));
     }
@@ -114,8 +113,8 @@ impl Comparisons {
         is_history_verified: bool,
         now: Time,
     ) -> Option<Verdict> {
-        self.abstain_if_unusable(deps);
-        let audit = deps.env.shared.audit.get()?;
+        self.tend_agreement(deps);
+        let audit = deps.env.shared.audit()?;
         let (proposal, outputs) = audit.drive(|audit| audit.tick(&self.view(deps), now));
         let mut verdict = None;
         if let Some(proposal) = proposal.filter(|_| is_history_verified)

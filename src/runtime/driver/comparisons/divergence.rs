@@ -12,6 +12,7 @@ use paxos_core::port::Lane;
 use super::{Comparisons, Deps};
 use crate::base::problem::Problem;
 use crate::equal_states::audit::{Audit, Mismatch, Outcome};
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::Env;
 use crate::runtime::history::HistoryConflict;
 use crate::runtime::mailbox::SlotDigest;
@@ -152,7 +153,7 @@ impl Comparisons {
 
                 // An audit can repair the state, which a stop would prevent.
                 self.outvoted.get_or_insert_with(|| Box::new((slot, reason)));
-                if !deps.env.shared.is_diverged() {
+                if !deps.env.shared.visibility.refuses(Use::Read) {
                     self.request_check(deps);
                 }
             }

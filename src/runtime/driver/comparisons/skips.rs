@@ -13,8 +13,9 @@ use paxos_core::value::Value;
 
 use super::{Comparisons, Deps};
 use crate::base::problem::Problem;
-use crate::equal_states::audit::{AuditFrame, Group, Standing};
+use crate::equal_states::audit::{AuditFrame, AuditStatus, Group};
 use crate::equal_states::skips::{Entry, Members, Remedy, SharedSkips, SkipFrame, Skips};
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::links::upgrade::SKIPS;
 use crate::runtime::driver::{Env, client_id};
 use crate::runtime::mailbox::ApplyMsg;
@@ -53,7 +54,7 @@ impl Comparisons {
     }
 
     pub(crate) fn read_for_skips(&self, deps: &Deps<'_>, first: Slot, values: &[Value]) {
-        let Some(skips) = deps.env.shared.skips.get() else { return };
+        let Some(skips) = deps.env.shared.skips() else { return };
         let mut rules = skips.rules();
         if !deps.replica.membership().contains(deps.env.id) {
             rules.left_at = deps.replica.memberships().last().and_then(|(first, _)| *first);
@@ -67,7 +68,7 @@ impl Comparisons {
             if let Some(slot) = rules.on_chosen(Slot::new(number), entry) {
                 let cause =
                     format!("the log skips a command in {slot} that this replica has applied");
-                deps.env.withdraw_state(&cause, Standing::on_overruled);
+                deps.env.withdraw_state(&cause, AuditStatus::on_overruled);
             }
         }
     }
@@ -110,7 +111,7 @@ impl Comparisons {
             deps.env.shared.meters.dropped_undecodable.add(1);
             return false;
         };
-        let Some(skips) = deps.env.shared.skips.get() else { return false };
+        let Some(skips) = deps.env.shared.skips() else { return false };
         let is_panic = frame.is_panic();
 
         let response =
@@ -126,8 +127,8 @@ impl Comparisons {
                     .withdraw_state(&cause, |own, cause| own.on_contested(cause, response.differs));
             }
             if let Some(answer) = response.answer {
-                if let Some((slot, audit)) = answer.denied().zip(deps.env.shared.audit.get()) {
-                    audit.change(|standing| standing.on_denied(slot));
+                if let Some((slot, audit)) = answer.denied().zip(deps.env.shared.audit()) {
+                    audit.change(|status| status.on_denied(slot));
                 }
                 Self::send_skip_frame(deps, from, &answer);
             }
@@ -136,7 +137,7 @@ impl Comparisons {
         // Only a leader that has panicked itself can propose a skip, and this one sends no copy.
         is_panic
             && deps.env.leads
-            && !deps.env.shared.is_intact()
+            && deps.env.shared.visibility.refuses(Use::Witness)
             && (!self.is_stuck() || deps.env.shared.is_incomplete())
     }
 
@@ -152,7 +153,7 @@ impl Comparisons {
 
     /// Returns the slot of a panic that the replica has waited at for too long.
     pub(crate) fn advance_skips(&mut self, deps: &mut Deps<'_>, now: Time) -> Option<Slot> {
-        let skips = Arc::clone(deps.env.shared.skips.get()?);
+        let skips = Arc::clone(deps.env.shared.skips()?);
         let is_behind =
             self.skipping.is_paused || deps.env.leads && deps.env.shared.is_incomplete();
         if is_behind && self.skipping.load.is_none() {
@@ -189,7 +190,7 @@ impl Comparisons {
     /// Stands in for the leader while the only member of a group replays its initial slots. The
     /// skips need no place in the log, because a snapshot replaces it before any peer joins. Rule B13.
     pub(crate) fn replay_alone(&mut self, deps: &Deps<'_>) {
-        let Some(skips) = deps.env.shared.skips.get() else { return };
+        let Some(skips) = deps.env.shared.skips() else { return };
         let mut rules = skips.rules();
         let last = deps.replica.committed();
         rules.recover_through(last);
@@ -220,7 +221,7 @@ impl Comparisons {
     /// Paces the next attempt, and lets it choose another source.
     pub(crate) fn on_copy_abandoned(&mut self, env: &Env, source: ReplicaId) {
         self.skipping.is_paused = true;
-        if let Some(skips) = env.shared.skips.get() {
+        if let Some(skips) = env.shared.skips() {
             skips.rules().forget_source(source);
         }
     }
@@ -326,7 +327,8 @@ impl Comparisons {
         let slot = rules.panic().map(|(slot, _)| slot);
         if slot != self.skipping.stuck.map(|(slot, _)| slot) {
             self.skipping.stuck = slot.map(|slot| (slot, now));
-            skips.set_overdue(false, None);
+            skips.set_refusal(None);
+            env.shared.visibility.change(|facts| facts.is_stuck = false);
             env.shared.problems.clear(PROBLEM);
             // Commands have been held.
             env.shared.wake();
@@ -349,7 +351,8 @@ impl Comparisons {
         let problem =
             Problem::unready(PROBLEM, cause, remedy.describe(deps.env.group)).quoting_data();
         let is_refusal = matches!(remedy, Remedy::Upgraded(_));
-        skips.set_overdue(self.skipping.is_paused, is_refusal.then(|| problem.clone()));
+        skips.set_refusal(is_refusal.then(|| problem.clone()));
+        deps.env.shared.visibility.change(|facts| facts.is_stuck = self.skipping.is_paused);
         deps.env.shared.problems.report(problem);
         Some(slot)
     }

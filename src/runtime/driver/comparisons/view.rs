@@ -10,6 +10,7 @@ use super::{Comparisons, Deps};
 use crate::equal_states::audit::{Group, Timeouts};
 use crate::equal_states::copies::Claim;
 use crate::equal_states::skips::Members;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::links::upgrade::audit_feature;
 use crate::runtime::driver::{Env, Links, ProgressTracker, Snapshots, client_id};
 
@@ -109,7 +110,7 @@ impl Group for View<'_> {
         let total: u64 = batches.values().sum();
         let (id, _) = batches.iter().find(|(_, count)| **count * 100 >= total * BUSIEST_PERCENT)?;
         // A diverged leader serves again only after a check.
-        (!self.env.shared.is_diverged()).then_some(*id)
+        (!self.env.shared.visibility.refuses(Use::Read)).then_some(*id)
     }
 
     fn timeouts(&self) -> Timeouts {
@@ -144,6 +145,9 @@ impl Members for View<'_> {
 
     fn claim(&self) -> Claim {
         let claim = self.env.own_claim();
-        Claim { is_in_doubt: claim.is_in_doubt || !self.env.shared.is_intact(), ..claim }
+        Claim {
+            is_in_doubt: claim.is_in_doubt || self.env.shared.visibility.refuses(Use::Witness),
+            ..claim
+        }
     }
 }

@@ -18,6 +18,7 @@ use paxos_core::replica::Replica;
 use super::distance::nearer_voters;
 use super::successor::{Candidate, Reason};
 use super::{Deps, Leadership, Replacement};
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::leadership::successor::{self};
 use crate::runtime::driver::{Condition, Env, Links};
 use crate::runtime::shared::Closing;
@@ -175,7 +176,9 @@ impl Leadership {
         let is_overdue = |since| now.since(since) > env.options.request_timeout;
         if condition.disk_space == DiskSpace::Full {
             Some(Impairment::FullDisk)
-        } else if env.shared.refuses_requests() || condition.replacement == Replacement::Slow {
+        } else if env.shared.visibility.refuses(Use::Lead)
+            || condition.replacement == Replacement::Slow
+        {
             Some(Impairment::NotServing)
         } else if env.shared.call_started().is_some_and(is_overdue) {
             Some(Impairment::Stuck)
@@ -347,7 +350,7 @@ impl Leadership {
         self.handover.is_draining = is_draining;
         self.update_priority(deps.env, deps.replica);
         if is_draining {
-            deps.env.shared.drained.notify_one();
+            deps.env.shared.announce_drained();
         }
         if core::mem::replace(&mut self.handover.reports_drain, is_draining) != is_draining {
             self.handover.questions = Pause::default();
@@ -385,12 +388,13 @@ impl Leadership {
 
         let is_leaving = self.handover.is_draining || env.shared.closing() != Closing::No;
         let current = match Self::impairment(env, replica, condition) {
-            _ if is_leaving || env.shared.is_diverged() => Fitness::Unfit,
+            _ if is_leaving || env.shared.visibility.refuses(Use::Read) => Fitness::Unfit,
             impairment => fitness_with(impairment),
         };
         let fitness = current.min(self.handover.fitness);
         // A peer would count this state as a copy, and let another replica discard its own (N15).
-        let is_intact = env.shared.is_intact() && condition.replacement == Replacement::None;
+        let is_intact = !env.shared.visibility.refuses(Use::Witness)
+            && condition.replacement == Replacement::None;
         let applied = if is_intact { env.shared.applied() } else { Slot::ZERO };
         let report = FitnessReport { fitness, applied, asks };
 

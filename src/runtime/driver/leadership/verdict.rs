@@ -41,7 +41,7 @@ impl Leadership {
     /// Returns whether a peer has reported a complete state to a dispute that is still open here.
     pub(crate) fn is_party_to_dispute(&self, env: &Env, links: &Links, peer: ReplicaId) -> bool {
         let is_suspended = |own| self.verdict.has_suspended(env.leader, peer, own);
-        env.read_audit(|audit| audit.standing.findings.is_suspended) == Some(true)
+        env.read_audit(|audit| audit.status.findings.is_suspended) == Some(true)
             && links.incarnation_of(peer).is_some_and(is_suspended)
     }
 }
@@ -56,7 +56,7 @@ mod tests {
         let [first, second] = [1, 2].map(|number| Incarnation::new(number, 0));
         let [earlier, later] = [1, 2].map(|round| Some(Ballot::new(round, ReplicaId::new(1))));
 
-        let suspension = Action::Suspend { field: None, is_outranked: false };
+        let suspension = Action::Suspend { field: None, is_outdated: false };
         let verdict =
             Verdict::new(earlier, &BTreeMap::from([(peer, first)]), &[(peer, suspension)]);
         assert!(verdict.has_suspended(earlier, peer, first));

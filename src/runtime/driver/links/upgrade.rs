@@ -43,7 +43,7 @@ pub(crate) const SKIPS: u64 = 1 << 29;
 /// The node understands a request for a copy that names the requester's last confirmation.
 pub(crate) const CONFIRMATIONS: u64 = 1 << 25;
 /// The node sends the digest of its tables after each slot while builds differ.
-pub(crate) const AGREEMENT: u64 = 1 << 24;
+const AGREEMENT: u64 = 1 << 24;
 /// The bits from this one on hold the [`Build`] of a node that lists migrations, or is not audited.
 const BUILD_SHIFT: u32 = 32;
 /// The backoff between announcements grows to this many election timeouts.
@@ -167,7 +167,7 @@ impl Links {
         let known = env.shared.known;
         let of_hosts = MULTI_GROUP | STRETCHES | LINKS;
         let features = FEATURES | if env.shares_transport() { of_hosts } else { 0 };
-        let features = features | env.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
+        let features = features | env.shared.checker().map_or(0, |_| COMMAND_CHECKS);
         let features = features
             | match env.audit_subject() {
                 Some(Subject::App) => AUDITS | EVIDENCE | PASTS,
@@ -175,7 +175,7 @@ impl Links {
                 None => 0,
             };
         let build = env.shared.migrations().map(|migrations| migrations.build());
-        let build = build.or(env.shared.build.get().copied()).unwrap_or(Build::NONE);
+        let build = build.or(env.shared.build().copied()).unwrap_or(Build::NONE);
         let features = features | u64::from(build.0) << BUILD_SHIFT;
         let frame = HostFrame::Announce { origin: env.incarnation, features, known, asks };
         // A lost request is retried.

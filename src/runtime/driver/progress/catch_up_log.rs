@@ -5,6 +5,7 @@ use paxos_core::ids::{Slot, Time};
 use super::ProgressTracker;
 use crate::base::floor::slots_between;
 use crate::base::long_work::REPORT_INTERVAL;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::Env;
 use crate::runtime::snapshot::status::Receiving;
 use crate::runtime::status::{Pace, Progress};
@@ -35,7 +36,7 @@ impl ProgressTracker {
         // A replica that waits for a verdict or at a panic has its own problem in health.
         let is_replaying = progress.pace != Pace::Current
             && applied < committed
-            && !env.shared.is_diverged()
+            && !env.shared.visibility.refuses(Use::Read)
             && !is_paused;
         if receiving.is_none() && !is_replaying {
             self.catch_up_log = None;

@@ -15,6 +15,7 @@ use paxos_core::output::Status;
 use paxos_core::replica::Replica;
 
 use self::catch_up_log::CatchUpLog;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::status::{Pace, Progress};
 
@@ -180,7 +181,7 @@ impl ProgressTracker {
         now: Time,
     ) -> Option<Duration> {
         let has_replayed = self.steady_at.is_some() || self.own.pace == Pace::Current;
-        let is_restoring = is_receiving || env.shared.is_diverged();
+        let is_restoring = is_receiving || env.shared.visibility.refuses(Use::Read);
         if has_replayed && !is_restoring {
             self.steady_at = Some(now);
         }

@@ -7,6 +7,7 @@ mod dispatch;
 mod reads;
 
 pub(super) use self::dispatch::Proposing;
+pub(super) use self::reads::Refused;
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -8,8 +8,6 @@
 //! - Only this node's state machine answers a read, after it has applied the read index.
 //! - A peer's request goes to the replica immediately, so its index is no older than the request.
 
-use core::sync::atomic::Ordering;
-
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::output::{QuorumReadLoss, ReadTicket};
@@ -23,12 +21,25 @@ use crate::runtime::history::HistoryCheck;
 use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reads::{PeerRead, Settled};
+use crate::runtime::pipeline::reply::Waiter;
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::shared::CHECK_INTERVAL_MAX;
 use crate::runtime::wire::frame::HostFrame;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::catalog;
 use crate::types::request::Consistency;
+
+/// The requests that a replica refuses at once.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Refused {
+    Nothing,
+    /// The state machine's commands. Reads wait for a copy that is on its way.
+    Commands,
+    /// Its commands and its reads.
+    Machine,
+    /// Also the catalog's entries, because a second cluster claims to be this one.
+    All,
+}
 
 fn is_catalog_entry(tag: &SessionTag) -> bool {
     matches!(tag, SessionTag::Explicit(catalog::ENTRY, _))
@@ -48,42 +59,35 @@ impl Requests {
         replica: &Replica,
         history: &HistoryCheck,
         requests: &mut Vec<Request>,
-        refuses_reads: impl Fn() -> bool,
+        refused: Refused,
         now: Time,
     ) {
-        // A second cluster claims to be this one, so an answer could contradict that cluster's.
-        if env.shared.is_suspended.load(Ordering::Relaxed) {
-            for request in requests.drain(..) {
-                let (_, waiting) = request.into_waiting();
-                env.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
-            }
-        }
-
-        let is_refusing = env.shared.refuses_requests();
         // A caller may have read the clock after this turn began.
         let usual_deadline = now.after(env.options.request_timeout).after(CHECK_INTERVAL_MAX);
         for request in requests.drain(..) {
             let (kind, waiting) = request.into_waiting();
             self.deadlines.note(&waiting);
             match kind {
+                _ if refused == Refused::All => {
+                    env.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
+                }
                 // Membership changes need the catalog, which does not depend on the app's state.
-                RequestKind::Command(tag, _) if is_refusing && !is_catalog_entry(&tag) => {
+                RequestKind::Command(tag, _)
+                    if refused >= Refused::Commands && !is_catalog_entry(&tag) =>
+                {
                     env.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
                 RequestKind::Command(tag, payload) => {
-                    // Each store would take a cache line from the clients, which read the fields beside it.
-                    let has_taken = &env.shared.has_taken_commands;
-                    if tag.is_for_machine() && !has_taken.load(Ordering::Relaxed) {
-                        has_taken.store(true, Ordering::Relaxed);
+                    if tag.is_for_machine() {
+                        env.shared.note_command_taken();
                     }
                     // Such a caller can outwait a backlog, but a snapshot would skip its reply (N18).
                     if waiting.deadline > usual_deadline && tag.is_for_machine() {
-                        let deadline = waiting.deadline.nanos();
-                        env.shared.patient_until.fetch_max(deadline, Ordering::Relaxed);
+                        env.shared.note_patient_caller(waiting.deadline);
                     }
                     self.queue.push(tag, payload, waiting, now);
                 }
-                RequestKind::Read(_) if is_refusing && refuses_reads() => {
+                RequestKind::Read(_) if refused == Refused::Machine => {
                     env.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
                 RequestKind::Read(consistency) => {
@@ -106,7 +110,7 @@ impl Requests {
         replica: &Replica,
         history: &HistoryCheck,
         consistency: Consistency,
-        waiting: Waiting,
+        mut waiting: Waiting,
         now: Time,
     ) {
         env.shared.meters.reads.add(1);
@@ -122,7 +126,12 @@ impl Requests {
             Some(_) if !history.is_verified() && history.lowest_conflict(replica).is_some() => {
                 env.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
             }
-            Some(point) => env.apply_tx.send(ApplyMsg::Read(point, vec![waiting])),
+            Some(point) => {
+                if let Waiter::Query(query) = &mut waiting.waiter {
+                    query.mark_stale();
+                }
+                env.apply_tx.send(ApplyMsg::Read(point, vec![waiting]));
+            }
             None => self.reads.push(waiting),
         }
     }

@@ -23,6 +23,7 @@ use crate::base::problem::Problem;
 use crate::equal_states::migration_step::{
     self, Decision, MigrationStep, Peer, SCHEDULER, ScheduledStep,
 };
+use crate::equal_states::visibility::{Use, Visible};
 use crate::runtime::driver::{Approvals, ClockWatch, Env, Links};
 use crate::runtime::mailbox::{ApplyMsg, Schedule, TimerCommand};
 use crate::runtime::shared::Closing;
@@ -215,13 +216,8 @@ impl Scheduler {
     /// Returns whether the state can be trusted, and the node takes commands.
     fn may_schedule(env: &Env) -> bool {
         let shared = &env.shared;
-        let is_in_doubt = shared.is_diverged()
-            || shared.is_unverified()
-            || shared.unconfirmed_panic().is_some()
-            || shared.replay_objection().is_some()
-            || shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed);
-
-        !is_in_doubt && !shared.level_hold.is_set() && shared.closing() == Closing::No
+        let is_trusted = matches!(shared.visibility.decide(Use::Timer), Visible::Through(_));
+        is_trusted && !shared.level_hold.is_set() && shared.closing() == Closing::No
     }
 
     fn report_decision(&mut self, env: &Env, decision: Option<Decision>) {
@@ -359,6 +355,13 @@ impl Scheduler {
             return None;
         }
 
+        // The leader's build alone may have set this timer, and its command would run on all replicas.
+        // Other commands are held meanwhile, or the state would never be agreed under load.
+        if !deps.env.shared.visibility.shows(Use::Timer, timer.slot) {
+            self.keep(timer);
+            return None;
+        }
+
         let command = timer.payload.as_ref().map_or_default(|payload| payload.bytes.clone());
         Some(DueTimer { timer, command })
     }
@@ -457,7 +460,7 @@ impl Scheduler {
         let command = match &timer.payload {
             // Only CBOR has a checker.
             #[cfg(feature = "service")]
-            Ok(payload) if deps.env.shared.checker.get().is_some() => {
+            Ok(payload) if deps.env.shared.checker().is_some() => {
                 format!("command {}", crate::types::codec::cbor::json::render(&payload.bytes, true))
             }
             Ok(payload) => format!("command \"{}\"", payload.bytes.escape_ascii()),

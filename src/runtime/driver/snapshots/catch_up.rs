@@ -12,7 +12,7 @@ use core::time::Duration;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use super::{Deps, Snapshots};
-use crate::equal_states::audit::{Standing, Subject};
+use crate::equal_states::audit::{AuditStatus, Subject};
 use crate::runtime::driver::Env;
 use crate::runtime::mailbox::CatchUpEvent;
 use crate::runtime::snapshot::frame::Name;
@@ -94,7 +94,7 @@ impl Snapshots {
 
     fn may_catch_up(&self, deps: &Deps<'_>) -> bool {
         let shared = &deps.env.shared;
-        let needs_verdict = shared.audit.get().is_some_and(|own| own.standing(Standing::is_unique));
+        let needs_verdict = shared.audit().is_some_and(|own| own.status(AuditStatus::is_unique));
         // A release that has refused one snapshot would refuse the next.
         let takes_snapshots = self.unrestorable.is_empty();
         let is_free = !self.repair.is_busy()
@@ -114,11 +114,11 @@ impl Snapshots {
             Some(Subject::Tables) => {
                 let next = deps.replica.committed().next();
                 let is_counted = |id| id == deps.env.id || id == peer || shared.is_voter(id);
-                let skips = shared.skips.get();
+                let skips = shared.skips();
                 let differ = skips.and_then(|own| own.rules().builds_differ_at(next, is_counted));
                 differ == Some(false) && releases.levels(&[peer]) == [(peer, Some(shared.known))]
             }
-            None => shared.build.get().is_some_and(|own| releases.build(peer) == Some(*own)),
+            None => shared.build().is_some_and(|own| releases.build(peer) == Some(*own)),
         };
         self.catch_up.is_new_member(deps.env) || is_alike
     }

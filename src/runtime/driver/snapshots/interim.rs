@@ -6,6 +6,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use super::{Deps, Snapshots};
 use crate::equal_states::audit::Subject;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::Env;
 use crate::runtime::history::HistoryCheck;
 use crate::runtime::snapshot::frame::SnapshotFrame;
@@ -35,7 +36,7 @@ impl Snapshots {
             && self.routine_maker().retry.is_due(now)
             && self.senders.lowest().is_none()
             && self.receiver.status().is_none()
-            && !env.shared.is_diverged()
+            && !env.shared.visibility.refuses(Use::Read)
     }
 
     /// Makes a snapshot for a peer to which the last one is of little use, if commands are slow here too.

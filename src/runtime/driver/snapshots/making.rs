@@ -8,6 +8,7 @@ use paxos_core::snapshot::SnapshotMeta;
 
 use super::{Deps, Snapshots};
 use crate::base::problem::Problem;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::mailbox::permits::Permit;
 use crate::runtime::mailbox::{ApplyMsg, ImageResult, OpenRequest, SnapshotJob, SnapshotRequest};
@@ -55,7 +56,7 @@ impl Snapshots {
         let is_interim = !is_requested && !is_due && self.is_interim_due(env, applied, now);
         // The snapshot would keep a replay that differs from what this node has served, and the log
         // that shows the difference would be trimmed (H15).
-        let is_due = (is_due || is_interim) && env.shared.replay_objection().is_none();
+        let is_due = (is_due || is_interim) && !env.shared.visibility.refuses(Use::Snapshot);
         // The peer that waits for it may hold the turn, for an image that is queued behind its backlog.
         let is_wanted = self.interim.is_wanted;
         if !(is_requested || is_due && (is_wanted || self.has_snapshot_turn(env, links, now))) {
@@ -208,16 +209,14 @@ impl Snapshots {
     /// Opens a full image that includes the newest snapshot, for a backup.
     pub(crate) fn open_newest_snapshot(&mut self, env: &Env, request: OpenRequest) {
         let includes = self.last().map_or(Slot::ZERO, |info| info.slot);
-        if let Some(on_disk) = &mut self.on_disk
-            && !env.shared.is_diverged()
-        {
+        if env.shared.visibility.refuses(Use::Export) {
+            return drop(request.send(Err(Rejection::Diverged.to_string())));
+        }
+        if let Some(on_disk) = &mut self.on_disk {
             return on_disk.queue_backup(includes, request);
         }
 
         match self.newest().cloned() {
-            _ if env.shared.is_diverged() => {
-                drop(request.send(Err(Rejection::Diverged.to_string())));
-            }
             Some(newest) => self.submit_snapshot_job(SnapshotJob::Lend(newest, request)),
             // The caller may have stopped waiting.
             None => drop(request.send(Err("there is no snapshot".to_owned()))),

@@ -24,7 +24,6 @@ mod trimming;
 mod turns;
 
 use core::time::Duration;
-use std::sync::atomic::Ordering;
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::replica::Replica;
@@ -630,11 +629,9 @@ impl SnapshotInit {
 
     /// Call it before the apply task is built, which would trust the machine's own applied slot.
     pub(crate) fn publish_mark(&self, shared: &Shared) {
-        shared
-            .has_state_dir
-            .store(self.mark.is_some() && self.state_bytes.is_some(), Ordering::Relaxed);
+        shared.init_state_dir(self.mark.is_some() && self.state_bytes.is_some());
         if self.is_incomplete() {
-            shared.included.get_or_init(|| Slot::ZERO);
+            shared.init_included(Slot::ZERO);
             shared.set_incomplete(true);
         }
     }

@@ -12,6 +12,7 @@ use paxos_core::trace::Event;
 use super::{Deps, Lack, Snapshots};
 use crate::base::clock::earliest;
 use crate::base::problem::Problem;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::{Env, Links};
 use crate::runtime::mailbox::permits::Permit;
 use crate::runtime::mailbox::{ApplyMsg, Image, SnapshotEvent, SnapshotJob};
@@ -83,7 +84,8 @@ impl Snapshots {
         now: Time,
     ) -> Option<SnapshotFrame> {
         // A peer that read on would install a state that has lost an audit (H12).
-        let known = if deps.env.shared.withholds_copies() { &[] } else { &self.known[..] };
+        let known =
+            if deps.env.shared.visibility.refuses(Use::Copy) { &[] } else { &self.known[..] };
         match frame {
             SnapshotFrame::Ask { above, wanted } => {
                 Some(self.answer_ask(deps, from, above, wanted, now))
@@ -382,7 +384,7 @@ impl Snapshots {
                 deps.env.shared.meters.snapshots_restored.add(1);
                 deps.env.trace(now, || Event::Installed { slot });
                 deps.history.on_installed(meta);
-                if let Some(skips) = deps.env.shared.skips.get() {
+                if let Some(skips) = deps.env.shared.skips() {
                     skips.rules().on_installed(slot);
                 }
 

@@ -15,6 +15,12 @@ struct Named {
 }
 
 impl AnyQuery for Named {
+    fn mark_stale(&mut self) {}
+
+    fn is_stale(&self) -> bool {
+        false
+    }
+
     fn fail(self: Box<Self>, failed: Failed) {
         (self.on_failure)(failed);
     }

@@ -17,7 +17,7 @@ pub(super) enum Rare<'a> {
     CatchUp,
     CheckReplay,
     Markers(&'a Batch),
-    Opinions,
+    Digests,
     Kept,
     MarkApplied,
     End,
@@ -33,14 +33,9 @@ impl Untyped {
                 Rare::Work(work) => self.do_work(work).await?,
                 Rare::FailedReplay(reason) => self.replace_failed_replay(reason).await?,
                 Rare::CatchUp => self.catch_up().await?,
-                Rare::CheckReplay if self.auditee.is_some() => self.check_replay().await,
-                Rare::CheckReplay => self.check_machine_replay()?,
-                Rare::Markers(batch) => {
-                    // A confirmation counts as an agreement, so it needs durable tables too.
-                    self.send_opinions().await?;
-                    self.apply_markers(batch).await?;
-                }
-                Rare::Opinions => self.send_opinions().await?,
+                Rare::CheckReplay => self.check_replay().await?,
+                Rare::Markers(batch) => self.apply_markers(batch).await?,
+                Rare::Digests => self.send_digests().await?,
                 Rare::Kept => self.open_kept(None).await,
                 Rare::MarkApplied => self.write_mark(Some(self.applied)).await?,
                 Rare::End => {

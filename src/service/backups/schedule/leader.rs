@@ -46,7 +46,7 @@ async fn ask_leader(schedule: &Schedule<'_>) -> Option<Finding> {
         return Some(Finding::HasSchedule);
     }
 
-    let leader = schedule.node.shared().leader_host()?;
+    let leader = schedule.node.access().leader_host()?;
     let membership = schedule.node.membership();
     let address = membership.members().find(|member| member.id == leader)?.addresses.first()?;
 

@@ -94,7 +94,7 @@ pub(crate) async fn run(backups: Arc<Backups>, options: BackupOptions) {
 
 impl Schedule<'_> {
     fn is_leader(&self) -> bool {
-        leads(&self.node.leadership().borrow())
+        leads(&self.node.leadership())
     }
 
     fn longest_pause(&self) -> Duration {

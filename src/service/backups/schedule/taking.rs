@@ -35,7 +35,7 @@ struct Taking<'a> {
 pub(super) async fn run(schedule: &Schedule<'_>) {
     let mut taking = Taking::new(schedule);
     let longest_pause = schedule.longest_pause();
-    let mut leadership = schedule.node.leadership();
+    let mut leadership = schedule.node.watch_leadership();
     let mut backoff = schedule.backoff();
 
     loop {

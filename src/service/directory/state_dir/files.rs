@@ -109,7 +109,7 @@ impl StateDir {
                 Err(io::Error::new(ErrorKind::InvalidData, panic_message(&*panic)))
             }) {
                 // The files were closed or overwritten during the call.
-                Err(_) if node.is_incomplete() || node.stopped.borrow().is_some() => Ok(None),
+                Err(_) if node.is_incomplete() || node.stop_reason().is_some() => Ok(None),
                 Err(error) if is_damage(&error) => {
                     dir.report(&error);
                     Ok(None)

@@ -7,7 +7,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use paxos_core::ids::{GroupId, Slot};
@@ -15,11 +14,11 @@ use paxos_env::fs;
 
 use super::{StateDir, is_damage};
 use crate::base::blocking::spawn_blocking;
-use crate::base::problem::Problem;
+use crate::base::problem::{Problem, Problems};
+use crate::low_level::node::access::{Closing, NodeAccess};
 use crate::low_level::node::machine_checks::implements_restore;
 use crate::operations::backup::state_files::{DAMAGED, OWNER, UNUSABLE, delete, owner_line};
 use crate::runtime::mailbox::Control;
-use crate::runtime::shared::{Closing, Shared};
 use crate::runtime::worker::apply::Reopen;
 use crate::service::directory::create_durably;
 use crate::types::error::StopReason;
@@ -45,7 +44,7 @@ pub(super) struct Reopener<M> {
     pub(super) open: Open<M>,
 }
 
-pub(super) fn has_peers(node: &Shared) -> bool {
+pub(super) fn has_peers(node: &NodeAccess) -> bool {
     node.membership().members().nth(1).is_some()
 }
 
@@ -73,17 +72,14 @@ impl StateDir {
         self.0.replacement.send_replace(Replacement::Allowed);
     }
 
-    pub(super) fn can_replace(node: &Shared) -> bool {
-        let is_running = node.closing() == Closing::No && node.stopped.borrow().is_none();
-        is_running
-            && node.has_state_dir.load(Ordering::Relaxed)
-            && !node.is_incomplete()
-            && has_peers(node)
+    pub(super) fn can_replace(node: &NodeAccess) -> bool {
+        let is_running = node.closing() == Closing::No && node.stop_reason().is_none();
+        is_running && node.has_state_dir() && !node.is_incomplete() && has_peers(node)
     }
 
     /// Takes a node's state out of use. Rule X6.
-    pub(super) fn begin_replacement(&self, node: &Shared, what: String) {
-        node.problems.report(Problem::unready(
+    pub(super) fn begin_replacement(&self, node: &NodeAccess, what: String) {
+        node.problems().report(Problem::unready(
             STATE_DAMAGED,
             format!("the files in {} are damaged: {what}", self.display()),
             "they are replaced once an intact replica runs and has caught up. If it cannot catch \
@@ -91,7 +87,7 @@ impl StateDir {
              none, repair them, delete paxos-damaged among them and restart, or restore a backup",
         ).quoting_data());
 
-        node.set_damaged(true);
+        node.set_damaged();
         self.0.replacement.send_replace(Replacement::AwaitsSource);
         let failure = StopReason::StateFiles { dir: self.to_path_buf(), what, is_damaged: true };
         node.request(Control::StateDamaged(Box::new(failure)));
@@ -187,14 +183,14 @@ impl<M: StateMachine> Reopen<M> for Reopener<M> {
         reopening.await?
     }
 
-    async fn finish(&self, stand_in: M, node: &Shared) {
+    async fn finish(&self, stand_in: M, problems: &Problems) {
         let discard = move |dir: &StateDir| {
             drop(stand_in);
             delete(&dir.join(STAND_INS));
         };
         self.dir.off_runtime(discard).await;
 
-        node.problems.clear(STATE_DAMAGED);
+        problems.clear(STATE_DAMAGED);
         self.dir.0.replacement.send_replace(Replacement::NotNeeded);
     }
 }

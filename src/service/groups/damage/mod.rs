@@ -20,7 +20,7 @@ use paxos_storage::scrub::Scrubber;
 
 pub(super) use self::meters::DamageMeters;
 pub(super) use self::parts::{STATE_REPAIR, is_beyond_repair};
-use crate::runtime::shared::Shared;
+use crate::low_level::node::access::NodeAccess;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::Groups;
 
@@ -32,7 +32,7 @@ struct LocalReplica<'a> {
     groups: &'a Groups,
     group: GroupId,
     dir: &'a StateDir,
-    node: &'a Shared,
+    node: &'a NodeAccess,
 }
 
 fn retry_pauses() -> Backoff {
@@ -55,7 +55,7 @@ impl Groups {
         &self,
         group: GroupId,
         dir: &StateDir,
-        node: Option<&Shared>,
+        node: Option<&NodeAccess>,
     ) -> ! {
         if let Some(node) = node.filter(|_| dir.is_in_use()) {
             Box::pin(LocalReplica { groups: self, group, dir, node }.repair_until_stopped()).await;
@@ -66,7 +66,7 @@ impl Groups {
 
 impl LocalReplica<'_> {
     async fn repair_until_stopped(&self) {
-        let mut stopped = self.node.stopped.subscribe();
+        let mut stopped = self.node.watch_stop();
         tokio::select! {
             _ = stopped.wait_for(Option::is_some) => {}
             never = self.keep_repairing_parts() => match never {},

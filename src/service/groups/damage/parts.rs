@@ -11,8 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::meters::Place;
 use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
 use crate::base::problem::Problem;
-use crate::low_level::node::control;
-use crate::runtime::shared::Shared;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::switch::CallError;
 use crate::service::groups::moves::leads;
 use crate::types::machine::files::{DamagedPart, RepairStep};
@@ -21,8 +20,8 @@ use crate::types::machine::files::{DamagedPart, RepairStep};
 pub(crate) const STATE_REPAIR: &str = "state_repair";
 
 /// Returns whether every peer has been asked for a damaged part, and none has it.
-pub(crate) fn is_beyond_repair(node: &Shared) -> bool {
-    node.has_damaged_parts.load(Ordering::Relaxed) && node.lacks_source.load(Ordering::Relaxed)
+pub(crate) fn is_beyond_repair(node: &NodeAccess) -> bool {
+    node.lacks_source()
 }
 
 /// Why a part cannot be repaired now.
@@ -83,10 +82,10 @@ impl LocalReplica<'_> {
                 continue;
             }
 
-            self.node.has_damaged_parts.store(!parts.is_empty(), Ordering::Relaxed);
+            self.node.set_damaged_parts(!parts.is_empty());
             if parts.is_empty() {
-                self.node.lacks_source.store(false, Ordering::Relaxed);
-                return self.node.problems.clear(STATE_REPAIR);
+                self.node.set_lacks_source(false);
+                return self.node.problems().clear(STATE_REPAIR);
             }
 
             for part in parts.iter().filter(|part| known.insert(part.id)) {
@@ -118,8 +117,8 @@ impl LocalReplica<'_> {
 
     fn report(&self, cause: &str, obstacle: Option<&Obstacle>) {
         let lacks_source = matches!(obstacle, Some(Obstacle::NoSource));
-        self.node.lacks_source.store(lacks_source, Ordering::Relaxed);
-        self.node.problems.report(problem(cause, obstacle));
+        self.node.set_lacks_source(lacks_source);
+        self.node.problems().report(problem(cause, obstacle));
     }
 
     /// Lets a replica lead that may be able to serve the damaged part.
@@ -131,7 +130,7 @@ impl LocalReplica<'_> {
         };
         if leads(self.node) {
             // The next attempt tries again.
-            let _transferred = control::transfer(self.node, successor).await;
+            let _transferred = self.node.transfer(successor).await;
         }
     }
 

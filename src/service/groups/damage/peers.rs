@@ -7,7 +7,6 @@ use bytes::{Buf as _, Bytes};
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
 
 use super::LocalReplica;
-use crate::low_level::node::control;
 use crate::runtime::switch::{CallError, Incoming};
 use crate::service::control::calls;
 use crate::service::groups::Groups;
@@ -74,8 +73,8 @@ impl Groups {
             }
             VERIFY => {
                 let above = Slot::new(request.try_get_u64_le().ok()?);
-                let shared = self.running(group)?.shared();
-                if has_left(request, shared.published(|own| own.membership.epoch())) {
+                let access = self.running(group)?.access();
+                if has_left(request, access.published(|own| own.membership.epoch())) {
                     return None;
                 }
                 self.verify_state(group, above).await
@@ -86,15 +85,15 @@ impl Groups {
 
     async fn verify_state(&self, group: GroupId, above: Slot) -> Option<Bytes> {
         let node = self.running(group)?;
-        let shared = node.shared();
+        let access = node.access();
         // A copy must be of a later slot, which an idle group would never reach.
-        if shared.applied() <= above {
+        if access.applied() <= above {
             node.use_up_slot().await.ok()?;
         }
 
         // Opening an image reads all of it, to compute its digest.
-        let slot = control::open_image(&shared).await.ok()?.meta.slot;
-        (slot > above && !shared.is_incomplete()).then_some(Bytes::from_static(INTACT))
+        let slot = access.open_image().await.ok()?.meta.slot;
+        (slot > above && !access.is_incomplete()).then_some(Bytes::from_static(INTACT))
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn run(groups: &Groups, scrubber: Option<Scrubber>) -> ! {
 impl Scrub<'_> {
     async fn repeat(&self, interval: Duration) -> ! {
         let meters = &self.groups.damage_meters;
-        let problems = &self.groups.hosts.problems;
+        let problems = &self.groups.hosts.problems();
         loop {
             let began = Instant::now();
             match self.pass().await {

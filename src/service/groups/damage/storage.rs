@@ -23,9 +23,9 @@ use super::RETRY_PAUSE_MIN;
 use super::meters::Place;
 use crate::base::blocking::spawn_blocking;
 use crate::base::problem::Problem;
-use crate::low_level::node::control;
+use crate::equal_states::visibility::Use;
+use crate::low_level::node::access::NodeAccess;
 use crate::runtime::mailbox::Control;
-use crate::runtime::shared::Shared;
 use crate::service::groups::Groups;
 use crate::types::error::StopReason;
 
@@ -77,7 +77,7 @@ impl<'a> ScrubbedStorage<'a> {
     }
 
     fn report(&self) {
-        let problems = &self.groups.hosts.problems;
+        let problems = &self.groups.hosts.problems();
         let lost = self.lost.borrow();
         let Some(path) = lost.keys().next() else { return problems.clear(STORAGE_DAMAGED) };
         problems.report(Problem::unready(
@@ -126,7 +126,7 @@ impl<'a> ScrubbedStorage<'a> {
         for group in groups {
             if let Some(node) = self.make_snapshot(group).await {
                 // The next attempt shows the outcome.
-                let _trimmed = control::trim(&node, None).await;
+                let _trimmed = node.trim().await;
             }
         }
         Ok(false)
@@ -141,16 +141,16 @@ impl<'a> ScrubbedStorage<'a> {
     }
 
     /// Returns the node if it has made one. A failure is a problem of that node.
-    async fn make_snapshot(&self, group: GroupId) -> Option<Arc<Shared>> {
-        let node = self.node(group).filter(|node| !node.is_diverged())?;
-        timeout(PAUSE_MAX, control::make_snapshot(&node)).await.ok()?.ok()?;
+    async fn make_snapshot(&self, group: GroupId) -> Option<NodeAccess> {
+        let node = self.node(group).filter(|node| !node.refuses(Use::Export))?;
+        timeout(PAUSE_MAX, node.make_snapshot()).await.ok()?.ok()?;
         Some(node)
     }
 
-    fn node(&self, group: GroupId) -> Option<Arc<Shared>> {
+    fn node(&self, group: GroupId) -> Option<NodeAccess> {
         if group == GroupId::default() {
-            return Some(Arc::clone(&self.groups.hosts));
+            return Some(self.groups.hosts.clone());
         }
-        self.groups.running(group).map(|node| node.shared())
+        self.groups.running(group).map(|node| node.access())
     }
 }

@@ -10,13 +10,13 @@ const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 
 fn empty_listing(key: u8, peers: &[&str]) -> Description {
     let founders = peers.iter().map(|peer| (*peer).to_owned()).collect();
-    let standing = Standing::Empty { founders, has_waited: true, contact: None };
+    let node_state = NodeState::Empty { founders, has_waited: true, contact: None };
     Description {
         process: key.into(),
         key: [key; 32],
         codec: "cbor".into(),
         is_host: false,
-        standing,
+        node_state,
         profile: None,
     }
 }
@@ -28,7 +28,7 @@ fn empty(key: u8) -> Description {
 fn member_of(format: &Format, key: u8, leader: Option<u16>) -> Description {
     let Format { cluster, replica, membership, .. } = format.clone();
     let view = View { cluster, replica, membership, leader: leader.map(ReplicaId::new) };
-    Description { standing: Standing::Member(view), ..empty(key) }
+    Description { node_state: NodeState::Member(view), ..empty(key) }
 }
 
 fn round(probes: [Option<Description>; 3]) -> Round {
@@ -106,11 +106,11 @@ fn j2_founders_derive_one_cluster_and_distinct_ids() {
 
 #[test]
 fn names_the_founder_that_is_missing_or_differs() {
-    let standing = |has_waited, contact: Option<&str>| {
+    let node_state = |has_waited, contact: Option<&str>| {
         let founders = PEERS.map(Into::into).into();
         let contact = contact.map(Into::into);
         Some(Description {
-            standing: Standing::Empty { founders, has_waited, contact },
+            node_state: NodeState::Empty { founders, has_waited, contact },
             ..empty(3)
         })
     };
@@ -120,13 +120,16 @@ fn names_the_founder_that_is_missing_or_differs() {
         (Some(empty_listing(3, &["a:1", "c:1"])), "c:1: its list of peers differs: a:1,c:1"),
         (Some(Description { codec: "postcard".into(), ..empty(3) }), "c:1: its codec differs"),
         (Some(Description { process: 9, ..empty(2) }), "c:1: it is the same node as b:1"),
-        (standing(true, Some("d:1")), "c:1: a member of an existing cluster contacted it from d:1"),
+        (
+            node_state(true, Some("d:1")),
+            "c:1: a member of an existing cluster contacted it from d:1",
+        ),
     ] {
         let round = round([Some(empty(1)), Some(empty(2)), third]);
         assert_waits(&settled(&mut planner(1), &round), expected);
     }
 
-    let early = round([Some(empty(1)), Some(empty(2)), standing(false, None)]);
+    let early = round([Some(empty(1)), Some(empty(2)), node_state(false, None)]);
     assert_eq!(settled(&mut planner(1), &early), Step::Delay);
     let all = round([1, 2, 3].map(|key| Some(empty(key))));
     assert_waits(&settled(&mut planner(4), &all), "not among the listed peers");

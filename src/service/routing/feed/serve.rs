@@ -6,7 +6,6 @@
 //! - A position is served only by the log that it names.
 
 use core::any::Any;
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -20,10 +19,10 @@ use super::budget::{Recipient, Room};
 use super::pages::{Asker, Fetched};
 use super::{PAGE_TIMEOUT, wire};
 use crate::app::feed::{Page, Selection};
+use crate::equal_states::visibility::Use;
 use crate::low_level::node::FeedPosition;
-use crate::low_level::node::command_stream::until_confirmed;
+use crate::low_level::node::access::{Closing, NodeAccess, Transition};
 use crate::low_level::remote::wire::{Done, Outcome};
-use crate::runtime::shared::{Closing, Shared, Transition};
 use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls;
@@ -152,10 +151,10 @@ impl Routing {
         };
 
         let own = groups.host.id();
-        let local = groups.running(group).map(|node| node.shared());
-        let leader = local.as_ref().and_then(|shared| shared.leader_host());
+        let local = groups.running(group).map(|node| node.access());
+        let leader = local.as_ref().and_then(|access| access.leader_host());
         hosts.sort_by_key(|host| Some(*host) != leader);
-        let lags = local.is_none_or(|shared| from.is_some_and(|from| is_ahead(from, &shared)));
+        let lags = local.is_none_or(|access| from.is_some_and(|from| is_ahead(from, &access)));
         hosts.sort_by_key(|host| (*host == own) == lags);
         Ok(hosts)
     }
@@ -199,7 +198,7 @@ impl Routing {
         };
 
         let outcome = wire::encode(fetched);
-        let leader = groups.running(group).and_then(|node| node.shared().leader_host());
+        let leader = groups.running(group).and_then(|node| node.access().leader_host());
         switch.answer(&call, Ok(room.hold(Reply { leader, outcome }.encode())));
     }
 
@@ -211,42 +210,42 @@ impl Routing {
     ) -> Fetched {
         let node = groups.running(group).ok_or(rejected(Rejection::Unreachable))?;
         let selection = self.selection(groups, Asker { group, origin: Origin::Host })?;
-        let shared = node.shared();
-        if !may_serve(&shared) {
+        let access = node.access();
+        if !may_serve(&access) {
             return Err(rejected(Rejection::Unreachable));
         }
 
         let log = LogId::of(groups, group);
-        let end = || log.position(groups.host.cluster(), shared.state_slot().next());
+        let end = || log.position(groups.host.cluster(), access.state_slot().next());
         let Some(from) = from else {
             node.barrier().await.map_err(failed)?;
             return Ok(Page::empty(end()));
         };
 
         check_log(from, end(), group)?;
-        if is_ahead(from, &shared) {
+        if is_ahead(from, &access) {
             node.barrier().await.map_err(failed)?;
-            if is_ahead(from, &shared) {
+            if is_ahead(from, &access) {
                 return Err(StreamEnd::OtherLog);
             }
         }
 
-        log.answer_wait(&shared, log.at(from.slot), WAIT_LIMIT).await.map_err(failed)?;
-        if shared.applied() < from.slot {
+        log.answer_wait(&access, log.at(from.slot), WAIT_LIMIT).await.map_err(failed)?;
+        if access.applied() < from.slot {
             return Ok(Page::empty(from));
         }
 
         let page = selection.read(&*node as &dyn Any, from);
         let reading = async {
             // A group that waits for its peers must not take the turns of the others.
-            until_confirmed(&shared, from.slot).await?;
+            access.confirm_page(from.slot).await?;
             let _turn = self.feed_budget.turn_to_read().await;
             page.await
         };
-        match timeout(shared.request_timeout(), reading).await {
+        match timeout(access.request_timeout(), reading).await {
             Err(_) => Err(rejected(Rejection::TimedOut)),
             // A replica that has just started cannot reach the peers that may have the slot yet.
-            Ok(Err(_)) if shared.leader_host().is_none() => Err(rejected(Rejection::NoLeader)),
+            Ok(Err(_)) if access.leader_host().is_none() => Err(rejected(Rejection::NoLeader)),
             Ok(Err(StreamEnd::Stopped)) => Err(rejected(Rejection::Unreachable)),
             Ok(fetched) => fetched,
         }
@@ -287,14 +286,11 @@ fn check_log(from: FeedPosition, own: FeedPosition, group: GroupId) -> Result<()
 }
 
 /// Returns whether the replica lacks a slot before the position.
-fn is_ahead(position: FeedPosition, shared: &Shared) -> bool {
-    position.slot > shared.state_slot().next()
+fn is_ahead(position: FeedPosition, access: &NodeAccess) -> bool {
+    position.slot > access.state_slot().next()
 }
 
 /// Returns false where reads are refused. Such a replica may be wrong about which commands failed.
-fn may_serve(shared: &Shared) -> bool {
-    !shared.refuses_requests()
-        && !shared.is_diverged()
-        && !shared.is_suspended.load(Ordering::Relaxed)
-        && shared.transition() != Transition::Joining
+fn may_serve(access: &NodeAccess) -> bool {
+    !access.refuses(Use::Page) && access.transition() != Transition::Joining
 }

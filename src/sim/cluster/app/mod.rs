@@ -45,6 +45,7 @@ use crate::sim::app::{digest, state_digest};
 use crate::sim::cluster::checks::timers;
 use crate::types::codec::{DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::ClientError;
+use crate::types::request::Consistency;
 
 pub(crate) const MAIN: GroupId = GroupId::new(0);
 
@@ -191,6 +192,8 @@ pub(crate) trait Client: Send + Sync {
 pub(crate) trait Followed: Send + Sync {
     async fn look(&self) -> Result<(Sample, FeedPosition), ClientError>;
 
+    async fn look_with(&self, consistency: Consistency) -> Result<Sample, ClientError>;
+
     fn follow(&self, position: FeedPosition) -> CommandStream<String>;
 }
 
@@ -201,6 +204,10 @@ where
 {
     async fn look(&self) -> Result<(Sample, FeedPosition), ClientError> {
         self.query_with_position(Look(None)).await
+    }
+
+    async fn look_with(&self, consistency: Consistency) -> Result<Sample, ClientError> {
+        self.query_with(consistency, Look(None)).await
     }
 
     fn follow(&self, position: FeedPosition) -> CommandStream<String> {

@@ -30,7 +30,7 @@ use crate::tables::api::migration::Obstacle;
 use crate::tables::api::progress::PROGRESS;
 use crate::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View};
 use crate::types::codec::program::SIMULATED_BUILD;
-use crate::types::error::ClientError;
+use crate::types::error::{ClientError, Rejection};
 
 /// One row, with the history and the number of injected divergences.
 const RECORD: Table<u8, (Head, u64)> = Table::new("paxos-simulator");
@@ -256,7 +256,9 @@ impl<A: TableApp> Client for Group<Tables<Tracked<A>>> {
             Call::Query(slow) => return group.query(Look(slow)).await,
         };
         let reply = group.execute(Write { id, command: decode(&bytes) }).await?;
-        Ok(reply.expect("the app's own error is inside the reply").sample)
+        // The app's own error is inside the reply. A refusal, like a rejection, must have no effect.
+        let refused = |()| Rejection::Answer("the strict build has refused it".to_owned());
+        Ok(reply.map_err(refused).map_err(ClientError::Rejected)?.sample)
     }
 
     fn remote_cluster(&self) -> Option<ClusterId> {

@@ -253,7 +253,7 @@ impl Lineage {
                     && new.is_ready()
                 {
                     let class = "a cluster and its restored replacement are both ready";
-                    return Err(Check::OneCluster.broken(class, old.standing() + &new.standing()));
+                    return Err(Check::OneCluster.broken(class, old.summary() + &new.summary()));
                 }
             }
         }

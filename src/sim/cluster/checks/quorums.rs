@@ -64,7 +64,7 @@ async fn check_ends(
     if site.wait(REACTION_TIME, has_ended).await {
         return Ok(());
     }
-    let detail: String = site.wanted().into_iter().map(Node::standing).collect();
+    let detail: String = site.wanted().into_iter().map(Node::summary).collect();
     Err(Check::Remedies.broken(class, detail))
 }
 

@@ -103,7 +103,7 @@ impl Site {
         self.history.borrow_mut().may_skip_answered.extend(cluster);
 
         // That member may have proposed the command of a timer that a skipped command had set.
-        let main = node.with_host(|host| Some(host.parts.state.node()?.shared())).flatten();
+        let main = node.with_host(|host| Some(host.parts.state.node()?.access())).flatten();
         if let Some(shared) = main.filter(|_| cluster.is_some()) {
             let committed = shared.published(|published| published.status.committed);
             timers::excuse((shared.applied().next().number()..=committed.number()).map(Slot::new));

@@ -234,7 +234,7 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
 fn describe(site: &Site, complaints: &[Complaint<'_>]) -> String {
     let mut lines = Vec::new();
     for node in site.wanted() {
-        lines.push(node.standing());
+        lines.push(node.summary());
         let own = complaints.iter().filter(|complaint| complaint.node == node);
         lines.extend(own.map(|Complaint { name, text, .. }| format!("\n    {name}: {text}")));
     }

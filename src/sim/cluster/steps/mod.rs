@@ -5,6 +5,7 @@ pub(super) mod correct_service;
 mod disasters;
 mod faults;
 mod faulty_release;
+mod forgotten_level;
 mod hazards;
 mod mistakes;
 mod routine;
@@ -143,6 +144,7 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::NextRelease => correct_service::next_release(site, rng).boxed_local(),
         Action::RestoreAsTaken => correct_service::restore_as_taken(site, rng).boxed_local(),
         Action::StrictCorrection => strict_correction::try_on_one_node(site, rng).boxed_local(),
+        Action::ForgottenLevel => forgotten_level::roll_out(site, rng).boxed_local(),
         Action::SlowWork => slow_work::slow_work(site, rng).boxed_local(),
         Action::SlowQuery => slow_work::slow_query(site, rng).boxed_local(),
         Action::Burst => slow_work::burst(site, rng).boxed_local(),

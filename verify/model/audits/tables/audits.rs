@@ -27,14 +27,14 @@ pub(super) enum Fault {
 }
 
 fn frame_of(report: &Report) -> AuditFrame {
-    let flags = [report.is_outranked, report.is_idle, report.is_panic_inherited];
+    let flags = [report.is_outdated, report.is_idle, report.is_panic_inherited];
     let evidence = Box::new(report.evidence.unwrap_or_default());
     let past = report.past.clone();
     AuditFrame::ReportWithPast(Box::new(report.clone()), evidence, past, flags, report.panicked_at)
 }
 
 impl World {
-    /// Gives a replica's standing to a new [`Audit`], for the inputs that only that takes.
+    /// Gives a replica's status to a new [`Audit`], for the inputs that only that takes.
     pub(super) fn audit<T>(
         &mut self,
         id: ReplicaId,
@@ -42,9 +42,9 @@ impl World {
     ) -> Option<T> {
         let view = self.nodes.contains_key(&id).then(|| self.view(id))?;
         let node = self.node(id)?;
-        let mut audit = Audit::new(core::mem::take(&mut node.standing), Budget::default(), false);
+        let mut audit = Audit::new(core::mem::take(&mut node.status), Budget::default(), false);
         let result = input(&mut audit, &view);
-        node.standing = audit.standing;
+        node.status = audit.status;
         Some(result)
     }
 
@@ -79,8 +79,8 @@ impl World {
             let node = self.node(id)?;
             let own = ClientId::new(node.client);
             let last_command = Slot::new(node.tables.progress.applied);
-            let was_diverged = node.standing.is_diverged();
-            for task in node.standing.on_marker(own, node.applied, last_command, *marker) {
+            let was_diverged = node.status.is_diverged();
+            for task in node.status.on_marker(own, node.applied, last_command, *marker) {
                 match task {
                     Task::Inspect(_, report) => self.inspect(id, *report)?,
                     Task::Repair(source) => self.node(id)?.repair = Some(source),
@@ -89,10 +89,10 @@ impl World {
             }
 
             // Worlds that differ only in the wording of the findings count as one.
-            let standing = &mut self.node(id)?.standing;
-            standing.findings.alarm.iter_mut().for_each(String::clear);
-            standing.findings.diverged.iter_mut().for_each(String::clear);
-            if was_diverged && !standing.is_diverged() {
+            let status = &mut self.node(id)?.status;
+            status.findings.alarm.iter_mut().for_each(String::clear);
+            status.findings.diverged.iter_mut().for_each(String::clear);
+            if was_diverged && !status.is_diverged() {
                 self.on_kept(id);
             }
         }
@@ -109,7 +109,7 @@ impl World {
             explicit: None,
             fields: vec![FieldDigest { path: 0, form: 0, portable, exact: None }],
         });
-        node.standing.on_hashed(slot, Vec::new());
+        node.status.on_hashed(slot, Vec::new());
         node.report = Some((slot, report.clone(), node.tables.outcomes.clone()));
 
         let depth = Depth::Thorough;
@@ -166,7 +166,7 @@ impl World {
 
     /// Lets tables wait so long for a comparison that they serve without one.
     pub(super) fn end_verification(&mut self, id: ReplicaId, running: &[ReplicaId]) {
-        let was_unverified = self.nodes[&id].standing.is_unverified();
+        let was_unverified = self.nodes[&id].status.is_unverified();
         self.audit(id, |audit, view| {
             audit.tick(view, Time::ZERO);
             audit.tick(view, Time::ZERO.after(TIMEOUT));
@@ -187,7 +187,7 @@ fn lead(
     reports: &[(ReplicaId, u64, AuditFrame)],
 ) -> (Vec<Output>, Option<Proposal>) {
     // The leader's own tables must not time out with the check.
-    let standing = audit.standing.clone();
+    let status = audit.status.clone();
     let mut now = Time::ZERO;
     let mut verdict = None;
     audit.request_check(view, Slot::ZERO);
@@ -211,7 +211,7 @@ fn lead(
         }
     }
 
-    audit.standing = standing;
+    audit.status = status;
     let mut outputs = audit.take_outputs();
     outputs.retain(|output| !matches!(output, Output::Send(_, _, AuditFrame::Recheck)));
     (outputs, verdict)

@@ -68,7 +68,7 @@ impl World {
 
         let replaced = self.nodes[&id].claim();
         self.restore(id, source)?;
-        self.node(id)?.standing.on_continued(replaced);
+        self.node(id)?.status.on_continued(replaced);
         let earlier = core::mem::replace(&mut self.node(id)?.observed.copied_for, slot);
         if earlier >= slot || *self.log[slot.number() as usize - 1] != Value::Malformed {
             self.clients.broken.get_or_insert(Broken::SecondCopy);
@@ -87,7 +87,7 @@ impl World {
             && self.grants_copy(source, id, Slot::ZERO).is_some()
         {
             self.restore(id, source)?;
-            self.node(id)?.standing.on_repaired();
+            self.node(id)?.status.on_repaired();
             self.answer_clients();
         }
         Some(())
@@ -101,7 +101,7 @@ impl World {
         let confirmed_at = if is_guarded { node.claim().confirmed_at() } else { Slot::ZERO };
 
         // No digest is that old, so only a replay that nobody has compared can be told from the rest.
-        let claim = peer.standing.claim();
+        let claim = peer.status.claim();
         let is_replay = is_guarded && claim.is_unverified && claim.basis == Basis::Replay;
         let outcomes = peer.tables.outcomes.clone();
         self.grants_copy(source, id, confirmed_at)?;

@@ -1,4 +1,4 @@
-//! One replica: its real [`Skips`] and [`Standing`], with a model of its tables and its files.
+//! One replica: its real [`Skips`] and [`AuditStatus`], with a model of its tables and its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use paxos_core::ids::{ReplicaId, Slot};
 
 use crate::equal_states::audit::{
-    Findings, Marker, Past, RecordHead, Replayed, Report, Standing, Subject,
+    AuditStatus, Findings, Marker, Past, RecordHead, Replayed, Report, Subject,
 };
 use crate::equal_states::copies::Claim;
 use crate::equal_states::skips::{Cause, Entry, Instance, Note, Progress, Skips, Start};
@@ -89,7 +89,7 @@ pub(super) struct Node {
     /// Whether this machine panics on malformed commands whatever its build.
     pub(super) is_faulty: bool,
     pub(super) rules: Skips,
-    pub(super) standing: Standing,
+    pub(super) status: AuditStatus,
     /// The answer to the last check, with the outcomes at its slot.
     pub(super) report: Option<(Slot, Report, Outcomes)>,
     /// The source of the repair that the apply task waits for.
@@ -145,7 +145,7 @@ impl Node {
             is_faulty: false,
             synced_note: rules.note(),
             rules,
-            standing: Standing::new(Subject::Tables, Findings::default(), Slot::ZERO),
+            status: AuditStatus::new(Subject::Tables, Findings::default(), Slot::ZERO),
             report: None,
             repair: None,
             heard: BTreeMap::new(),
@@ -168,7 +168,7 @@ impl Node {
 
     /// Release 0.1.6 only keeps tables that are in doubt to themselves.
     pub(super) fn claim(&self) -> Claim {
-        let claim = self.standing.claim();
+        let claim = self.status.claim();
         if self.runs(Library::Current) {
             return claim;
         }
@@ -176,9 +176,9 @@ impl Node {
     }
 
     pub(super) fn serves(&self) -> bool {
-        self.standing.may_be_recorded()
-            && !self.standing.is_diverged()
-            && self.standing.replay_objection().is_none()
+        self.status.may_be_recorded()
+            && !self.status.is_diverged()
+            && !self.status.is_replay_in_doubt()
     }
 
     /// Returns whether a copy can be made: the tables are not ahead of the apply task.
@@ -188,7 +188,7 @@ impl Node {
 
     pub(super) fn suspend(&mut self, is_different: bool) {
         if self.runs(Library::Current) {
-            self.standing.on_contested("", is_different);
+            self.status.on_contested("", is_different);
         }
     }
 
@@ -197,7 +197,7 @@ impl Node {
         let entry = if let Value::Entry(entry) = value { Some(entry.clone()) } else { None };
         let overruled = self.rules.on_chosen(slot, entry.filter(|_| !self.runs(Library::V016)));
         if overruled.is_some() && self.runs(Library::Current) {
-            self.standing.on_overruled("");
+            self.status.on_overruled("");
         }
         self.logged = self.logged.max(slot);
         self.held = self.held.max(slot);
@@ -217,17 +217,17 @@ impl Node {
 
         self.applied = slot;
         self.rules.forget_through(slot);
-        if self.standing.pending_record() == Some(slot) {
+        if self.status.pending_record() == Some(slot) {
             let recorded = self.record.as_ref().map(|record| record.digest);
             let is_same = recorded == Some(digest(&self.tables.outcomes));
             let replayed = if is_same { Replayed::Same } else { Replayed::Changed(String::new()) };
-            self.standing.on_replayed(replayed);
+            self.status.on_replayed(replayed);
         }
         has_commands
     }
 
     fn panics(&self, value: &Value) -> (&'static [u32], Cause) {
-        let cause = if self.standing.is_diverged() { Cause::State } else { Cause::Build };
+        let cause = if self.status.is_diverged() { Cause::State } else { Cause::Build };
         match self.build.0 {
             Code::PanicsInIndex if self.tables.has_malformed_row => (&[1], Cause::Index),
             _ if *value != Value::Malformed => (&[], cause),
@@ -250,7 +250,7 @@ impl Node {
             if !plan.undoes_panics {
                 return self.rules.on_panic(undecided, cause);
             }
-            self.standing.on_panic(slot);
+            self.status.on_panic(slot);
         }
 
         let rejected = plan.skipped.iter().chain(panics).fold(0, |set, position| set | position);
@@ -263,15 +263,15 @@ impl Node {
             self.store();
         }
 
-        if !self.standing.is_diverged() || self.standing.replay_objection().is_none() {
-            let is_decided = self.standing.unconfirmed_panic().is_none();
+        if !self.status.is_diverged() || !self.status.is_replay_in_doubt() {
+            let is_decided = self.status.unconfirmed_panic().is_none();
             self.rules.on_progress(self.tables.progress, is_decided);
         }
     }
 
     /// Returns whether the tables may be stored.
     fn store(&mut self) -> bool {
-        let is_allowed = self.standing.replay_objection().is_none();
+        let is_allowed = !self.status.is_replay_in_doubt();
         if is_allowed {
             self.stored.clone_from(&self.tables);
         }
@@ -279,25 +279,25 @@ impl Node {
     }
 
     pub(super) fn write_record(&mut self) {
-        if !self.standing.may_be_recorded() {
+        if !self.status.may_be_recorded() {
             return;
         }
 
         let slot = Slot::new(self.tables.progress.applied);
         if slot > self.record.as_ref().map_or(Slot::ZERO, |record| record.slot) {
-            let was_confirmed = self.standing.is_confirmed();
+            let was_confirmed = self.status.is_confirmed();
             let digest = digest(&self.tables.outcomes);
             self.record = Some(Record { slot, digest, build: self.build, was_confirmed });
         }
-        if self.standing.has_past_to_record(slot) {
+        if self.status.has_past_to_record(slot) {
             self.write_past(slot);
         }
         self.observed.recorded_confirmed.clone_from(&self.observed.confirmed);
     }
 
     fn write_past(&mut self, slot: Slot) {
-        let past = self.standing.past().cloned();
-        self.standing.on_past_recorded(past.as_ref());
+        let past = self.status.past().cloned();
+        self.status.on_past_recorded(past.as_ref());
         self.recorded_past = past.map(|past| (slot, past));
     }
 
@@ -328,23 +328,23 @@ impl Node {
         self.rules.forget_through(self.applied);
 
         let panic = if is_decided { 0 } else { self.tables.progress.last_panic };
-        self.standing.on_restored(self.applied);
-        self.standing.on_panic_found(Slot::new(panic), Slot::ZERO);
+        self.status.on_restored(self.applied);
+        self.status.on_panic_found(Slot::new(panic), Slot::ZERO);
         self.write_past(Slot::ZERO);
         self.report = None;
         self.repair = None;
     }
 
-    /// Reads the record and the past, as [`Standing`] does at a start.
-    fn load_standing(&mut self) {
+    /// Reads the record and the past, as [`AuditStatus`] does at a start.
+    fn load_status(&mut self) {
         let restored = self.snapshot.max(Slot::new(self.tables.progress.applied));
-        self.standing = Standing::new(Subject::Tables, self.standing.findings.clone(), restored);
+        self.status = AuditStatus::new(Subject::Tables, self.status.findings.clone(), restored);
         if let Some(Record { slot, build, was_confirmed, .. }) = self.record {
             let is_of_other_program = build != self.build;
-            self.standing.on_record_found(RecordHead { slot, was_confirmed, is_of_other_program });
+            self.status.on_record_found(RecordHead { slot, was_confirmed, is_of_other_program });
         }
         if let Some((slot, past)) = self.recorded_past.clone() {
-            self.standing.on_past_found(slot, past);
+            self.status.on_past_found(slot, past);
         }
     }
 
@@ -372,14 +372,14 @@ impl Node {
         self.observed.reads_after = self.snapshot;
         self.observed.named.clear();
         self.observed.confirmed.clone_from(&self.observed.recorded_confirmed);
-        self.load_standing();
+        self.load_status();
 
         let start = Start {
             note: note.filter(|_| has_notes),
             is_note_current: matches!(stop, Stop::Clean | Stop::Kill),
             snapshot: self.snapshot,
             logged: self.logged,
-            recorded: self.standing.pending_record().unwrap_or_default(),
+            recorded: self.status.pending_record().unwrap_or_default(),
             tables: self.tables.progress,
             accepts_change: false,
         };
@@ -391,7 +391,7 @@ impl Node {
         let recorded = self.record.as_ref().map_or(Slot::ZERO, |record| record.slot);
         let decided = recorded.max(Slot::new(self.synced_note.decided_panic));
         let foreign = Slot::new(self.synced_note.foreign_through);
-        self.standing.on_panic_found(Slot::new(self.tables.progress.last_panic), decided);
-        self.standing.on_log_found(foreign, self.record.is_some());
+        self.status.on_panic_found(Slot::new(self.tables.progress.last_panic), decided);
+        self.status.on_log_found(foreign, self.record.is_some());
     }
 }

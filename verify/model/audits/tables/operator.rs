@@ -134,9 +134,9 @@ impl World {
     /// Returns the step for a remedy of `state_diverged`.
     fn follow_audit(&self, id: ReplicaId) -> Option<Step> {
         let node = &self.nodes[&id];
-        let step = match node.standing.fault()?.1 {
+        let step = match node.status.fault()?.1 {
             audit::Remedy::Choice => Step::KeepState(id),
-            audit::Remedy::PreviousRelease if node.standing.replay_objection().is_some() => {
+            audit::Remedy::PreviousRelease if node.status.is_replay_in_doubt() => {
                 let correct = Build(Code::Correct, Library::Current);
                 let recorded = node.record.as_ref().map(|record| record.build);
                 let previous = recorded.filter(|build| *build != node.build).unwrap_or(correct);
@@ -164,8 +164,7 @@ impl World {
         }
 
         // Beside release 0.1.6, health's last remedy is `accept_changed_replay`, which the model lacks.
-        let has_changed =
-            self.nodes.values().any(|node| node.standing.replay_objection().is_some());
+        let has_changed = self.nodes.values().any(|node| node.status.is_replay_in_doubt());
         let may_accept = has_changed && !self.clients.unlisted.is_empty();
         may_accept.then_some(()).ok_or(Broken::AdviceDoesNotHelp)
     }

@@ -183,7 +183,7 @@ impl World {
     pub(super) fn on_disk_lost(&mut self) {
         let has = |node: &Node, slot, outcome| node.tables.outcomes.contains(&(slot, outcome));
         for (slot, _, shown) in self.clients.seen.keys().filter(|(.., outcome)| *outcome != 0) {
-            let is_sound = |node: &&Rc<Node>| !node.standing.is_diverged();
+            let is_sound = |node: &&Rc<Node>| !node.status.is_diverged();
             let remains = self.nodes.values().filter(is_sound).any(|node| has(node, *slot, *shown));
             if !remains && self.nodes.values().any(|node| has(node, *slot, 0)) {
                 self.clients.unlisted.insert(*slot);
@@ -205,7 +205,7 @@ impl World {
     pub(super) fn on_kept(&mut self, id: ReplicaId) {
         let node = &self.nodes[&id];
         if let Some((.., outcomes)) = node.report.clone()
-            && node.standing.choice() == Choice::Holds
+            && node.status.choice() == Choice::Holds
         {
             self.on_chosen(&outcomes);
             self.node(id).expect("it has its disk").observed.confirmed = outcomes;
@@ -228,7 +228,7 @@ impl World {
             return;
         };
         // A replica that was suspended since its report, or has undone a panic, still does not serve.
-        let is_suspended = self.nodes[&id].standing.is_diverged() && !report.is_diverged;
+        let is_suspended = self.nodes[&id].status.is_diverged() && !report.is_diverged;
         if is_suspended || !is_confirmed && report.has_panicked() {
             return;
         }

@@ -200,7 +200,7 @@ impl World {
             Step::Remove(id) => self.remove_on_order(id)?,
             Step::KeepState(id) => match self.node(id)?.rules.order_skip() {
                 Some(slot) => drop(self.clients.ordered.insert(slot)),
-                None => self.node(id)?.standing.choose().then_some(())?,
+                None => self.node(id)?.status.choose().then_some(())?,
             },
         }
         Some(())

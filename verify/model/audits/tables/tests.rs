@@ -156,7 +156,7 @@ fn only_a_known_difference_raises_the_alarm_of_a_correction_that_is_rebuilt() {
         let mut world = after(after(world, &listing), &[Step::Choose, Step::Run(THIRD)]);
 
         assert_eq!(world.serves(&IDS[..3]), Ok(true));
-        assert_eq!(world.nodes[&THIRD].standing.findings.alarm.is_some(), has_alarm);
+        assert_eq!(world.nodes[&THIRD].status.findings.alarm.is_some(), has_alarm);
     }
 }
 
@@ -187,7 +187,7 @@ fn wrong_replay_does_not_serve_after_a_restart_while_the_confirmed_voter_waits()
     let mut world = path.world().expect("each step is possible");
 
     assert_eq!(world.serves(&[FIRST, THIRD]), Ok(false));
-    assert!(world.nodes[&THIRD].standing.is_diverged());
+    assert!(world.nodes[&THIRD].status.is_diverged());
 }
 
 #[test]

@@ -211,11 +211,11 @@ impl World {
         }
 
         if let Some(slot) = response.answer.as_ref().and_then(SkipFrame::denied) {
-            node.standing.on_denied(slot);
+            node.status.on_denied(slot);
         }
-        let is_outvoted = response.suspends && !node.standing.is_unverified();
+        let is_outvoted = response.suspends && !node.status.is_unverified();
         let answer = response.answer.map(|answer| (node.client, answer));
-        let cannot_decide = node.standing.is_diverged() && node.rules.panic().is_none();
+        let cannot_decide = node.status.is_diverged() && node.rules.panic().is_none();
         let from = member_of(client);
         let may_lead = self.voters.contains(&from) && self.nodes.contains_key(&from);
         if is_panic && cannot_decide && self.leader == Some(to) && may_lead {
@@ -377,7 +377,7 @@ impl World {
         }
 
         for &id in running {
-            if self.nodes[&id].applied == self.end() && self.nodes[&id].standing.is_unverified() {
+            if self.nodes[&id].applied == self.end() && self.nodes[&id].status.is_unverified() {
                 self.end_verification(id, running);
             }
             self.advise(id);

@@ -215,13 +215,13 @@ fn h19_majority_wins_only_if_it_includes_the_past_of_the_minority() {
 }
 
 #[test]
-fn outranked_state_and_a_joiner_wait_for_the_absent_voter() {
+fn outdated_state_and_a_joiner_wait_for_the_absent_voter() {
     let suspended = Evidence { is_suspended: true, ..Evidence::default() };
-    let outranked = Report { is_outranked: true, ..with(suspended, confirmed(&[1], 200)) };
+    let outdated = Report { is_outdated: true, ..with(suspended, confirmed(&[1], 200)) };
 
-    assert!(kept(3, &[outranked.clone(), state(&[200])]).is_empty());
-    assert_eq!(kept(3, &[outranked.clone(), confirmed(&[1, 5], 200)]), [2, 1]);
-    assert_eq!(kept(2, &[outranked, state(&[200])]), [2, 1]);
+    assert!(kept(3, &[outdated.clone(), state(&[200])]).is_empty());
+    assert_eq!(kept(3, &[outdated.clone(), confirmed(&[1, 5], 200)]), [2, 1]);
+    assert_eq!(kept(2, &[outdated, state(&[200])]), [2, 1]);
 }
 
 #[test]

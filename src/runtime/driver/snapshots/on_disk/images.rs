@@ -12,6 +12,7 @@ use paxos_core::snapshot::SnapshotMeta;
 
 use super::OnDisk;
 use crate::base::problem::Problem;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::driver::{Env, Log};
 use crate::runtime::mailbox::{ApplyMsg, Image, OpenRequest, SnapshotJob};
@@ -89,7 +90,7 @@ impl Snapshots {
         now: Time,
     ) -> SnapshotFrame {
         let nothing = SnapshotFrame::Nothing { above };
-        if deps.env.shared.withholds_copies() {
+        if deps.env.shared.visibility.refuses(Use::Copy) {
             return nothing;
         }
 
@@ -157,7 +158,7 @@ impl Snapshots {
         }
         deps.log.reported() > above
             && !self.is_replacing_state(deps.env)
-            && !deps.env.shared.withholds_copies()
+            && !deps.env.shared.visibility.refuses(Use::Copy)
     }
 
     /// Gives each backup its views, if the state machine streams.

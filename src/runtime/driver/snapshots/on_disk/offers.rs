@@ -6,6 +6,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use crate::base::problem::Problem;
 use crate::equal_states::copies::{Reason, may_replace};
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::Env;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::shared::COPY_NEEDS_QUORUM;
@@ -93,7 +94,7 @@ impl Snapshots {
     fn may_copy_to(&self, deps: &Deps<'_>, receiver: ReplicaId, confirmed_at: Slot) -> bool {
         let source = deps.env.own_claim();
         if may_replace(Reason::MissingLog { confirmed_at, source: &source }) {
-            deps.env.shared.skips.get().inspect(|skips| skips.rules().on_shared(true));
+            deps.env.shared.skips().inspect(|skips| skips.rules().on_shared(true));
             return true;
         }
 
@@ -120,7 +121,8 @@ impl Snapshots {
         keeps_holdings: bool,
         now: Time,
     ) -> bool {
-        let is_own_intact = deps.env.shared.is_intact() && deps.log.reported() > discards;
+        let is_own_intact =
+            !deps.env.shared.visibility.refuses(Use::Witness) && deps.log.reported() > discards;
         if is_own_intact && self.views.allowed.get(&receiver) == Some(&discards) {
             return true;
         }

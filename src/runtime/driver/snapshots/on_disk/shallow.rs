@@ -4,7 +4,8 @@ use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
-use crate::equal_states::audit::Standing;
+use crate::equal_states::audit::AuditStatus;
+use crate::equal_states::visibility::{Refusal, Use};
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::driver::{Env, Log};
 use crate::runtime::mailbox::permits::Permit;
@@ -21,8 +22,8 @@ impl Snapshots {
             return;
         }
         // A snapshot would make a replay permanent that differs from what this node has served (H20).
-        if let Some(objection) = deps.env.shared.replay_objection() {
-            return self.refuse_syncs(deps, objection);
+        if let Some(refusal) = deps.env.shared.visibility.refusal(Use::Snapshot) {
+            return self.refuse_syncs(deps, refusal);
         }
 
         let is_due = self.is_sync_due(deps.env, deps.log, now);
@@ -57,27 +58,27 @@ impl Snapshots {
         let mut recorded = None;
         if let Some(on_disk) = &mut self.on_disk {
             on_disk.is_survivor = true;
-            let audit = env.shared.audit.get().filter(|_| self.unrestorable.is_empty());
-            recorded = audit.and_then(|audit| audit.standing(Standing::pending_record));
+            let audit = env.shared.audit().filter(|_| self.unrestorable.is_empty());
+            recorded = audit.and_then(|audit| audit.status(AuditStatus::pending_record));
         }
         replica.commit_applied(recorded.unwrap_or(self.self_applied), now);
-        if let Some(skips) = env.shared.skips.get() {
+        if let Some(skips) = env.shared.skips() {
             skips.rules().recover_through(replica.committed());
         }
     }
 
     /// Fails the requests to a survivor whose replay has ended.
-    fn refuse_syncs(&mut self, deps: &Deps<'_>, objection: &str) {
+    fn refuse_syncs(&mut self, deps: &Deps<'_>, refusal: Refusal) {
         let Some(on_disk) = &mut self.on_disk else { return };
         // The record's slot counts as applied before the replay has been compared with it.
         let recorded =
-            deps.env.shared.audit.get().and_then(|audit| audit.standing(Standing::pending_record));
+            deps.env.shared.audit().and_then(|audit| audit.status(AuditStatus::pending_record));
         let will_compare = recorded.is_some_and(|slot| slot <= deps.replica.committed());
         if on_disk.is_survivor
             && !will_compare
             && deps.log.reported() >= on_disk.maker.next_includes
         {
-            self.fail_sync_requests(objection);
+            self.fail_sync_requests(&refusal.to_string());
         }
     }
 

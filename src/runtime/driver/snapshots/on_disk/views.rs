@@ -20,6 +20,7 @@ use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
 use self::kept::Kept;
 use super::offers::Unconfirmed;
+use crate::equal_states::visibility::Use;
 use crate::runtime::driver::Env;
 use crate::runtime::driver::snapshots::{Deps, Snapshots};
 use crate::runtime::mailbox::copies::{CopyJob, OpenedViews};
@@ -385,7 +386,7 @@ impl Snapshots {
         self.expire_unconfirmed(env, now);
         if env.shared.is_incomplete() {
             self.close_views("this replica's state is incomplete");
-        } else if env.shared.withholds_copies() {
+        } else if env.shared.visibility.refuses(Use::Copy) {
             self.close_views("this replica's state differs from the cluster's");
         }
         let silence = self.views.timeout * COPY_SILENCES;

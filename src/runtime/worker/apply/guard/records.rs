@@ -18,7 +18,7 @@ use super::Untyped;
 use crate::base::problem::Problem;
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Capture, Fingerprint, LONG_PAUSE, Replayable, Replayed, Standing,
+    AuditStatus, Capture, Fingerprint, LONG_PAUSE, Replayable, Replayed,
 };
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::worker::recorder::{Recorder, Stored};
@@ -55,6 +55,10 @@ impl Records {
             pauses_long: false,
         }
     }
+
+    pub(super) fn forget_expected(&mut self) {
+        self.expected = Bytes::new();
+    }
 }
 
 /// Serializes a state, and hashes it unless a check does. The cost includes the hash either way.
@@ -76,10 +80,10 @@ async fn capture_state(
 impl Untyped {
     /// Reads the record of an earlier incarnation. Call it before anything is applied.
     pub(super) async fn load_record(&mut self) {
-        let Some(auditee) = &mut self.auditee else { return };
-        let recorder = Arc::clone(&auditee.records.recorder);
-        if auditee.records.accepts_change {
-            auditee.audit.change(Standing::allow_recomputation);
+        let Some(audited) = &mut self.guard.audited else { return };
+        let recorder = Arc::clone(&audited.records.recorder);
+        if audited.records.accepts_change {
+            audited.audit.change(AuditStatus::allow_recomputation);
         }
 
         let is_initial = self.applied == Slot::ZERO;
@@ -93,24 +97,23 @@ impl Untyped {
             Err(error) => return self.report_unchecked(&error),
         };
 
-        auditee.records.initial = initial.map(Bytes::from);
-        auditee.records.found = record.as_ref().map(|stored| stored.slot);
+        audited.records.initial = initial.map(Bytes::from);
+        audited.records.found = record.as_ref().map(|stored| stored.slot);
         if let Some(Stored { slot, record, .. }) = record.filter(|stored| stored.is_replayed) {
-            auditee.records.expected = record;
-            self.recorded_slot = slot;
+            audited.records.expected = record;
+            self.guard.recorded_slot = slot;
         }
     }
 
-    /// Compares the state with the record of the slot that was just applied. Rule H15.
-    pub(super) async fn check_replay(&mut self) {
-        let Some(auditee) = &mut self.auditee else { return };
+    pub(super) async fn check_audited_replay(&mut self) {
+        let Some(audited) = &mut self.guard.audited else { return };
         let slot = self.applied;
-        let records = &mut auditee.records;
+        let records = &mut audited.records;
         let state = records.recorder.state();
         let record = core::mem::take(&mut records.expected);
         let compared = self.inbox.drive(on_thread(move || state.changed_field(&record))).await;
 
-        let conclude = |replayed| auditee.audit.change(|standing| standing.on_replayed(replayed));
+        let conclude = |replayed| audited.audit.change(|status| status.on_replayed(replayed));
         match compared.expect("the thread catches the state's panics") {
             Ok(None) => conclude(Replayed::Same),
             Ok(Some(field)) if records.accepts_change => {
@@ -125,7 +128,7 @@ impl Untyped {
             }
             Ok(Some(field)) => {
                 conclude(Replayed::Changed(field));
-                if let Some(problem) = auditee.audit.problem() {
+                if let Some(problem) = audited.audit.problem() {
                     tracing::error!("{problem}");
                 }
                 self.inbox.shared.meters.states_diverged.add(1);
@@ -149,19 +152,14 @@ impl Untyped {
             .report(Problem::warning(NOT_CHECKED, cause, remedy).quoting_data());
     }
 
-    /// Frees the record if a peer's snapshot has replaced the replayed slots.
-    pub(super) fn forget_replay(&mut self) {
-        if let Some(auditee) = &mut self.auditee
-            && self.applied >= self.recorded_slot
-        {
-            auditee.records.expected = Bytes::new();
-        }
-    }
-
     /// Records the state and its past. Commands wait while it is serialized, unless it has a fork.
-    pub(super) async fn record_state(&mut self, is_idle: bool, hash_rx: Option<HashReceiver>) {
-        let Some(auditee) = &mut self.auditee else { return };
-        let records = &mut auditee.records;
+    pub(in super::super) async fn record_state(
+        &mut self,
+        is_idle: bool,
+        hash_rx: Option<HashReceiver>,
+    ) {
+        let Some(audited) = &mut self.guard.audited else { return };
+        let records = &mut audited.records;
         let recorder = Arc::clone(&records.recorder);
         // An app has a digest of its own in order to avoid such pauses.
         let is_postponed = records.pauses_long && !is_idle && self.machine.digest().is_some();
@@ -175,7 +173,7 @@ impl Untyped {
         let capturing = if !recorder.has_new_state() {
             None
         } else if let Some(fork) = recorder.state().fork() {
-            auditee.pauses.clear();
+            audited.pauses.clear();
             Some(capture_state(Arc::from(fork), hash_rx).boxed())
         } else {
             let state = recorder.state();
@@ -183,7 +181,7 @@ impl Untyped {
             let capture = capture.expect("the thread catches the state's panics");
             records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);
             if let Ok(capture) = &capture {
-                auditee.pauses.on_serialized(capture.record.len(), capture.cost);
+                audited.pauses.on_serialized(capture.record.len(), capture.cost);
             }
             Some(ready(capture).boxed())
         };

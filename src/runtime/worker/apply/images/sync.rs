@@ -6,8 +6,8 @@ use std::panic::AssertUnwindSafe;
 use futures::FutureExt;
 use paxos_core::ids::Slot;
 
+use super::super::inbox::Work;
 use super::Untyped;
-use super::inbox::Work;
 use crate::runtime::mailbox::WorkerEvent;
 use crate::types::error::{StopReason, panic_message};
 
@@ -17,7 +17,7 @@ fn sync_failed(slot: Slot, cause: &str) -> StopReason {
 
 impl Untyped {
     /// Starts a sync through the applied slot, and sends the head of that slot to the driver.
-    pub(super) fn begin_sync(&mut self) -> Result<(), StopReason> {
+    pub(in super::super) fn begin_sync(&mut self) -> Result<(), StopReason> {
         self.report_skipped();
         let slot = self.applied;
         let head = self.dedup.head(slot).map_err(|what| StopReason::Apply { slot, what })?;
@@ -55,7 +55,7 @@ impl Untyped {
     }
 
     /// Like [`Untyped::end_sync`], but a sync that has met damage is no failure.
-    pub(super) async fn on_synced(
+    pub(in super::super) async fn on_synced(
         &mut self,
         slot: Slot,
         result: io::Result<()>,
@@ -69,7 +69,7 @@ impl Untyped {
     }
 
     /// Waits for the sync in progress, if there is one.
-    pub(super) async fn await_sync(&mut self) -> Result<(), StopReason> {
+    pub(in super::super) async fn await_sync(&mut self) -> Result<(), StopReason> {
         if let Some(sync) = self.inbox.sync.take()
             && let Ok(Work::Synced(slot, result)) = self.inbox.drive(sync).await
         {

@@ -1,7 +1,7 @@
 //! Gives the audit its markers in log order, and carries out its tasks.
 
-use core::sync::atomic::Ordering;
 use core::time::Duration;
+use std::io;
 use std::sync::Arc;
 
 use paxos_core::ids::Slot;
@@ -16,8 +16,8 @@ use super::rerun::Rerun;
 use crate::base::problem::Problem;
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, AuditDir, AuditOptions, Budget, Depth, Fingerprint, Inspect, Inspected, Marker, Pauses,
-    Report, SharedAudit, Standing, StateAccess, Stop, Subject, Task,
+    Action, AuditDir, AuditOptions, AuditStatus, Budget, Depth, Fingerprint, Inspect, Inspected,
+    Marker, Pauses, Report, SharedAudit, StateAccess, Stop, Subject, Task,
 };
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::shared::Shared;
@@ -27,18 +27,18 @@ use crate::types::error::StopReason;
 const NOT_COMPARED: &str = "state_not_compared";
 
 /// The apply task's part of an audit.
-pub(super) struct Auditee {
+pub(super) struct Audited {
     inspector: Box<dyn Inspect>,
     pub(super) audit: Arc<SharedAudit>,
     pub(super) records: Records,
     pub(super) pauses: Arc<Pauses>,
     /// The last inspection of a forked state.
     background: Option<(Depth, JoinHandle<()>)>,
-    /// The count of ignored fields that the standing accounts for.
+    /// The count of ignored fields that the status accounts for.
     fields_ignored: u64,
 }
 
-impl Auditee {
+impl Audited {
     /// Returns whether an earlier check is in the way. A quick one may be starved at its low
     /// priority, so it gives way to a check that can make a replica lose.
     fn skips_check(&self, depth: Depth) -> bool {
@@ -49,9 +49,9 @@ impl Auditee {
 
     /// Marks the state as lossy if a field of a command was ignored since the last call.
     fn note_ignored_fields(&mut self, shared: &Shared) {
-        let count = shared.fields_ignored.load(Ordering::Relaxed);
+        let count = shared.fields_ignored();
         if core::mem::replace(&mut self.fields_ignored, count) != count {
-            self.audit.change(Standing::on_field_dropped);
+            self.audit.change(AuditStatus::on_field_dropped);
         }
     }
 }
@@ -69,9 +69,9 @@ impl Untyped {
         let shared = &self.inbox.shared;
         let dir = AuditDir::of(&options.data_dir, group);
         let restored = self.applied.max(self.included);
-        let load =
-            || SharedAudit::load(options, group, subject, restored, cpu, shared.problems.clone());
-        let audit = Arc::clone(shared.audit.get_or_init(load));
+        let (problems, visibility) = (shared.problems.clone(), Arc::clone(&shared.visibility));
+        let audit = SharedAudit::load(options, group, subject, restored, cpu, problems, visibility);
+        shared.init_audit(Arc::clone(&audit));
         replayable.observe(&audit);
         let recorder = Recorder::new(
             replayable,
@@ -83,11 +83,11 @@ impl Untyped {
         );
 
         // The catalog is not the application's to change.
-        if !shared.is_catalog.load(Ordering::Relaxed) {
+        if !shared.is_catalog() {
             pauses.report_to(&shared.problems);
         }
 
-        self.auditee = Some(Box::new(Auditee {
+        self.guard.audited = Some(Box::new(Audited {
             inspector,
             audit,
             records: Records::new(Arc::clone(&recorder), options.accept_changed_replay),
@@ -101,29 +101,32 @@ impl Untyped {
     }
 
     /// Audits the state machine that has replaced a damaged one.
-    pub(super) fn audit_new_machine(&mut self) {
-        if let Some(auditee) = &mut self.auditee
+    pub(in super::super) fn audit_new_machine(&mut self) {
+        if let Some(audited) = &mut self.guard.audited
             && let Some(StateAccess { inspector, replayable, .. }) = self.machine.state_access()
         {
-            replayable.observe(&auditee.audit);
-            if let Some(skips) = self.inbox.shared.skips.get() {
+            replayable.observe(&audited.audit);
+            if let Some(skips) = self.inbox.shared.skips() {
                 replayable.observe_skips(skips);
             }
-            auditee.inspector = inspector;
-            auditee.records.recorder.set_state(replayable);
+            audited.inspector = inspector;
+            audited.records.recorder.set_state(replayable);
         }
     }
 
     pub(super) fn audits_tables(&self) -> bool {
-        self.auditee.as_ref().is_some_and(|auditee| auditee.audit.subject == Subject::Tables)
-    }
-
-    pub(super) fn holds_reads(&self) -> bool {
-        self.auditee.as_ref().is_some_and(|auditee| auditee.audit.holds_reads())
+        self.guard.audited.as_ref().is_some_and(|audited| audited.audit.subject == Subject::Tables)
     }
 
     /// Carries out the markers for this incarnation in the batch that was just applied.
-    pub(super) async fn apply_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
+    pub(in super::super) async fn apply_markers(
+        &mut self,
+        batch: &Batch,
+    ) -> Result<(), StopReason> {
+        // A confirmation counts as an agreement, so it needs durable tables too.
+        self.send_digests().await?;
+        self.guard.sends_digests = false;
+
         for marker in batch.commands().iter().filter_map(Marker::decode) {
             if marker.subject == Subject::App
                 && let Some(tables) = self.machine.tables()
@@ -132,19 +135,19 @@ impl Untyped {
                 return Err(StopReason::Apply { slot: self.applied, what });
             }
 
-            let Some(auditee) = &mut self.auditee else { continue };
+            let Some(audited) = &mut self.guard.audited else { continue };
             // The leader takes this replica for absent, and checks again.
-            if matches!(marker.action, Action::Check(depth) if auditee.skips_check(depth)) {
+            if matches!(marker.action, Action::Check(depth) if audited.skips_check(depth)) {
                 continue;
             }
 
-            auditee.note_ignored_fields(&self.inbox.shared);
-            let last_command = auditee.records.recorder.state().slot();
-            let tasks = auditee.audit.change(|standing| {
-                let tasks = standing.on_marker(self.client, self.applied, last_command, marker);
+            audited.note_ignored_fields(&self.inbox.shared);
+            let last_command = audited.records.recorder.state().slot();
+            let tasks = audited.audit.change(|status| {
+                let tasks = status.on_marker(self.client, self.applied, last_command, marker);
                 // Requests must see this before they see the lost verdict.
                 let is_repairing = tasks.iter().any(|task| matches!(task, Task::Repair(_)));
-                self.inbox.shared.is_repairing.store(is_repairing, Ordering::Release);
+                self.inbox.shared.visibility.change(|facts| facts.is_repairing = is_repairing);
                 tasks
             });
             for task in tasks {
@@ -158,8 +161,8 @@ impl Untyped {
         match task {
             Task::Inspect(depth, report) => {
                 // A late report must not replace this one.
-                if let Some(auditee) = &mut self.auditee
-                    && let Some((_, earlier)) = auditee.background.take()
+                if let Some(audited) = &mut self.guard.audited
+                    && let Some((_, earlier)) = audited.background.take()
                 {
                     earlier.abort();
                 }
@@ -177,7 +180,7 @@ impl Untyped {
             }
             Task::Repair(source) => {
                 self.repair(source).await?;
-                self.inbox.shared.is_repairing.store(false, Ordering::Release);
+                self.inbox.shared.visibility.change(|facts| facts.is_repairing = false);
             }
         }
         Ok(())
@@ -189,14 +192,14 @@ impl Untyped {
     }
 
     async fn report_state(&mut self, depth: Depth, mut report: Report) {
-        let Some(auditee) = &mut self.auditee else { return };
+        let Some(audited) = &mut self.guard.audited else { return };
         let slot = self.applied;
-        let fork = auditee.inspector.fork();
+        let fork = audited.inspector.fork();
         let is_forked = fork.is_some();
-        let inspecting = fork.as_ref().unwrap_or(&auditee.inspector).inspect(depth);
+        let inspecting = fork.as_ref().unwrap_or(&audited.inspector).inspect(depth);
         drop(fork);
 
-        let recorder = &auditee.records.recorder;
+        let recorder = &audited.records.recorder;
         // An app's own digest is of no use to a record.
         let makes_record = depth == Depth::Quick
             && recorder.is_offered(self.inbox.shared.clock.now())
@@ -206,8 +209,8 @@ impl Untyped {
             makes_record.then(oneshot::channel::<(Fingerprint, Duration)>).unzip();
 
         let rerun = (depth == Depth::Replay).then(|| Rerun {
-            state: auditee.records.recorder.state(),
-            initial: auditee.records.initial.clone(),
+            state: audited.records.recorder.state(),
+            initial: audited.records.initial.clone(),
             bounds: self.dedup.table().bounds(),
             shared: Arc::clone(&self.inbox.shared),
         });
@@ -215,14 +218,14 @@ impl Untyped {
 
         let shared = Arc::clone(&self.inbox.shared);
         let events_tx = self.events_tx.clone();
-        let pauses = Arc::clone(&auditee.pauses);
-        let audit = Arc::clone(&auditee.audit);
+        let pauses = Arc::clone(&audited.pauses);
+        let audit = Arc::clone(&audited.audit);
         let reporting = async move {
             let began = shared.clock.now();
             let cost = match inspecting.await {
                 Ok(inspection) => {
                     shared.problems.clear(NOT_COMPARED);
-                    audit.change(|standing| standing.on_hashed(slot, inspection.paths));
+                    audit.change(|status| status.on_hashed(slot, inspection.paths));
                     if let Some(hash_tx) = hash_tx {
                         // There may be no new state to record.
                         let _ = hash_tx.send((inspection.fingerprint.clone(), inspection.cost));
@@ -253,7 +256,7 @@ impl Untyped {
         };
 
         if is_forked {
-            auditee.background = Some((depth, spawn_boxed(reporting)));
+            audited.background = Some((depth, spawn_boxed(reporting)));
         } else {
             self.inbox.drive(reporting).await.expect("an inspection catches the state's panics");
         }
@@ -262,9 +265,9 @@ impl Untyped {
         }
     }
 
-    /// Stores the standing and the state of a replica that has stopped serving.
+    /// Stores the status and the state of a replica that has stopped serving.
     async fn save_state(&mut self, stop: Stop) {
-        let Some(Auditee { inspector, audit, .. }) = self.auditee.as_deref() else { return };
+        let Some(Audited { inspector, audit, .. }) = self.guard.audited.as_deref() else { return };
         self.dedup.forget_replies();
 
         let name = match stop {
@@ -282,55 +285,55 @@ impl Untyped {
     }
 
     pub(super) async fn note_repaired(&mut self) {
-        let Some(auditee) = &self.auditee else { return };
-        auditee.audit.change(Standing::on_repaired);
+        let Some(audited) = &self.guard.audited else { return };
+        audited.audit.change(AuditStatus::on_repaired);
         self.store_verdict().await;
     }
 
     async fn store_verdict(&mut self) {
         // The driver holds their commands.
         self.inbox.wake |= self.audits_tables();
-        self.store_standing_or_warn().await;
+        self.store_findings_or_warn().await;
     }
 
     /// Call it before a snapshot is restored, because a restart would already begin from that one.
-    pub(super) async fn forget_past(&mut self) {
-        let Some(auditee) = &self.auditee else { return };
-        let forgetting = Arc::clone(&auditee.records.recorder).forget_past();
+    pub(in super::super) async fn forget_past(&mut self) {
+        let Some(audited) = &self.guard.audited else { return };
+        let forgetting = Arc::clone(&audited.records.recorder).forget_past();
         if let Err(error) = flatten(self.inbox.drive(forgetting).await) {
             tracing::warn!(%error, "cannot record that the state was replaced");
         }
     }
 
     /// Records that the state now comes from a peer's snapshot.
-    pub(super) async fn note_restored(&mut self) {
-        self.forget_replay();
+    pub(in super::super) async fn note_restored(&mut self) {
+        self.end_replay_check();
         let panic = self.note_copied_tables().await;
-        let Some(auditee) = &mut self.auditee else { return };
-        auditee.note_ignored_fields(&self.inbox.shared);
-        auditee.audit.change(|standing| {
-            standing.on_restored(self.applied);
-            standing.on_panic_found(panic, Slot::ZERO);
+        let Some(audited) = &mut self.guard.audited else { return };
+        audited.note_ignored_fields(&self.inbox.shared);
+        audited.audit.change(|status| {
+            status.on_restored(self.applied);
+            status.on_panic_found(panic, Slot::ZERO);
         });
-        self.store_standing_or_warn().await;
+        self.store_findings_or_warn().await;
     }
 
-    async fn store_standing_or_warn(&mut self) {
-        if let Err(error) = self.store_standing().await {
+    async fn store_findings_or_warn(&mut self) {
+        if let Err(error) = self.store_findings().await {
             tracing::warn!(%error, "cannot store the result of an audit");
         }
     }
 
-    /// Makes the standing durable. A snapshot needs that first, because it does not show whether
+    /// Makes the status durable. A snapshot needs that first, because it does not show whether
     /// its state is lossy.
-    pub(super) async fn store_standing(&mut self) -> Result<(), String> {
-        let Some(auditee) = &mut self.auditee else { return Ok(()) };
-        auditee.note_ignored_fields(&self.inbox.shared);
-        flatten(self.inbox.drive(Arc::clone(&auditee.audit).store()).await)
+    pub(in super::super) async fn store_findings(&mut self) -> io::Result<()> {
+        let Some(audited) = &mut self.guard.audited else { return Ok(()) };
+        audited.note_ignored_fields(&self.inbox.shared);
+        flatten(self.inbox.drive(Arc::clone(&audited.audit).store()).await)
     }
 }
 
-/// Merges a call's error with the message of its panic.
-pub(super) fn flatten<T>(result: Result<Result<T, impl ToString>, String>) -> Result<T, String> {
-    result?.map_err(|error| error.to_string())
+/// Turns the panic of a call into its error.
+fn flatten<T>(result: Result<io::Result<T>, String>) -> io::Result<T> {
+    result.map_err(io::Error::other)?
 }

@@ -1,6 +1,19 @@
 //! The apply task: passes chosen values to the state machine and replies to clients.
 //!
 //! It owns the state machine and the session table, and shares the waiting list with the driver.
+//! This file has the loop. It routes all other work to a *part*, which alone sees its own fields:
+//!
+//! | Part | Job | Writes these common fields |
+//! |---|---|---|
+//! | the loop | applies slots | `applied`, `skipped`, `parked`, `dedup` |
+//! | [`replies`] | answers commands and reads | the cached replies in `dedup` |
+//! | [`images`] | snapshots, copies, syncs, damaged files, the floor | `included`; `applied`, `skipped` and `dedup` when the state jumps |
+//! | [`guard`] | audits, skips, checks of a replay, repairs | `parked` when a pause ends; drops the cached replies |
+//! | [`schedule`] | timers and migrations | none |
+//! | [`memory`] | the size of the state | none |
+//!
+//! Only one part runs at a time. While it awaits the state machine, [`inbox`] takes in messages and
+//! ends requests that have timed out, but runs no other part.
 //!
 //! # Invariants
 //!
@@ -12,25 +25,13 @@
 //! - A client gets its reply only after the state machine has returned.
 //! - The waiting list is unlocked during each call of the state machine, so requests time out meanwhile.
 
-mod agreement;
-mod audit;
-mod beside;
-mod copies;
-mod damage;
-mod floor;
+mod guard;
 mod images;
 mod inbox;
-mod kept;
-mod machine_record;
 mod memory;
 mod rare;
-mod records;
-mod repair;
 mod replies;
-mod rerun;
 mod schedule;
-mod skips;
-mod sync;
 mod typed;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,24 +43,21 @@ use paxos_core::session::SessionTable;
 use paxos_core::value::{Level, Value};
 use tokio::sync::mpsc;
 
-use self::agreement::MixedBuilds;
-use self::audit::Auditee;
-pub(crate) use self::copies::{overwrite, sync_restored};
-pub(crate) use self::damage::Reopen;
-pub(crate) use self::images::restore_image;
+use self::guard::Guard;
+use self::images::Images;
+pub(crate) use self::images::{Reopen, overwrite, restore_image, sync_restored};
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
-use self::machine_record::MachineRecord;
 use self::memory::StateMemory;
 use self::rare::Rare;
+use self::replies::Replies;
+use self::schedule::Scheduling;
 use self::typed::MachineParts;
 pub(crate) use self::typed::{Applier, Untyped};
-use crate::equal_states::audit::Marker;
 use crate::equal_states::migration_step;
-use crate::runtime::mailbox::{ApplyReceiver, Schedule, SlotDigest, WorkerEvent};
-use crate::runtime::pipeline::session::RequestPosition;
+use crate::equal_states::visibility::Use;
+use crate::runtime::mailbox::{ApplyReceiver, SlotDigest, WorkerEvent};
 use crate::runtime::shared::Shared;
-use crate::runtime::snapshot::mark::Mark;
 use crate::runtime::wire::replay::{self, Stack};
 use crate::runtime::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
 use crate::runtime::worker::log_codec;
@@ -88,13 +86,8 @@ struct Decoded<C> {
 pub(crate) struct ApplyTask<T: ?Sized> {
     /// The state machine's own applied slot at startup, or after a copy. Zero while it is incomplete.
     included: Slot,
-    /// Present if the state can be replaced in place.
-    pub(crate) mark: Option<Mark>,
     /// The work that waits for an incomplete or paused state. The replica's apply window limits it.
     parked: Vec<Work>,
-    is_paused: bool,
-    /// The slots whose states backups want.
-    kept: Vec<kept::KeptSlot>,
     pub(crate) dedup: Dedup,
     /// Used only by the simulator.
     pub(crate) observer: Option<SessionObserver>,
@@ -104,22 +97,11 @@ pub(crate) struct ApplyTask<T: ?Sized> {
     skipped: Option<Slot>,
     inbox: ApplyInbox,
     events_tx: mpsc::UnboundedSender<WorkerEvent>,
-    /// The session requests answered in the current batch.
-    finished: Vec<RequestPosition>,
-    /// Present if the node takes part in audits.
-    auditee: Option<Box<Auditee>>,
-    /// Present instead for any other state machine in memory, if the node has a directory.
-    machine_record: Option<Box<MachineRecord>>,
-    /// The slot of the record that the replay is checked against, or zero.
-    recorded_slot: Slot,
-    /// The last slot in the log at the start. It may have been answered, though its commit was not stored.
-    pub(crate) stored_at_start: Slot,
-    mixed: Option<MixedBuilds>,
+    replies: Replies,
+    images: Images,
+    guard: Guard,
+    schedule: Scheduling,
     memory: StateMemory,
-    /// What the driver was last told that the state wants.
-    schedule: Schedule,
-    has_timer_panicked: bool,
-    failed_timer: Option<Box<schedule::FailedTimer>>,
     /// Last, because it may be unsized.
     pub(crate) machine: T,
 }
@@ -136,12 +118,12 @@ impl<M: StateMachine> Applier<M> {
     ) -> Self {
         let applied = shared.applied();
         let inbox = ApplyInbox::new(apply_rx, shared);
-        let included = *inbox.shared.included.get_or_init(|| machine.applied());
+        let included = inbox.shared.init_included(machine.applied());
 
         inbox.shared.set_level(session_state.level);
         if let Some(tables) = (&machine as &AnyMachine).tables() {
             inbox.shared.set_migrations(tables.migration_access());
-            inbox.shared.founding.get_or_init(|| tables.founding());
+            inbox.shared.init_founding(tables.founding());
             // An incomplete state counts for no slot, whatever its files hold.
             if included > Slot::ZERO {
                 inbox.shared.unapplied.recall_outcomes(included, &tables.outcomes());
@@ -158,13 +140,10 @@ impl<M: StateMachine> Applier<M> {
                 reopen: None,
                 codec: log_codec::checked(codec, &inbox.shared),
                 rerun_codec: Arc::clone(codec),
-                held: None,
+                held: replies::Held::default(),
             },
             included,
-            mark: None,
             parked: Vec::new(),
-            is_paused: false,
-            kept: Vec::new(),
             dedup,
             observer: None,
             client,
@@ -172,15 +151,10 @@ impl<M: StateMachine> Applier<M> {
             skipped: None,
             inbox,
             events_tx,
-            finished: Vec::new(),
-            auditee: None,
-            machine_record: None,
-            recorded_slot: Slot::ZERO,
-            stored_at_start: Slot::ZERO,
-            mixed: None,
-            schedule: Schedule::default(),
-            has_timer_panicked: false,
-            failed_timer: None,
+            replies: Replies::default(),
+            images: Images::default(),
+            guard: Guard::default(),
+            schedule: Scheduling::default(),
         }
     }
 
@@ -217,8 +191,7 @@ impl<M: StateMachine> Applier<M> {
                 outcome => outcome,
             };
             if let Err(reason) = applied {
-                // The state may hold a part of a slot.
-                self.machine_record = None;
+                self.guard.abandon_record();
                 self.inbox.stop();
                 // The driver may have stopped already.
                 let _ = self.events_tx.send(WorkerEvent::Failed(reason));
@@ -226,8 +199,8 @@ impl<M: StateMachine> Applier<M> {
             }
 
             // Last, because any wait above may have consumed the notice of the confirmation.
-            if self.machine.held.is_some() {
-                self.release_confirmed();
+            if self.machine.held.is_active() {
+                self.release_held();
             }
         }
 
@@ -248,9 +221,9 @@ impl<M: StateMachine> Applier<M> {
                 work @ (Work::Value(..) | Work::Sync) if self.inbox.shared.is_incomplete() => {
                     self.parked.push(work);
                 }
-                work @ Work::Value(..) if self.is_paused => self.parked.push(work),
+                work @ Work::Value(..) if self.guard.is_paused() => self.parked.push(work),
                 Work::Value(slot, value) => {
-                    if !self.kept.is_empty() {
+                    if self.images.has_kept() {
                         self.do_rare(Rare::Kept).await?;
                     }
                     let outcome = self.apply_value(slot, &value).await;
@@ -274,8 +247,8 @@ impl<M: StateMachine> Applier<M> {
             if self.inbox.has_reads {
                 self.answer_reads().await?;
             }
-            if self.are_opinions_due() {
-                self.do_rare(Rare::Opinions).await?;
+            if self.are_digests_due() {
+                self.do_rare(Rare::Digests).await?;
             }
 
             if !self.inbox.work.is_empty() {
@@ -283,7 +256,7 @@ impl<M: StateMachine> Applier<M> {
                     self.report_schedule();
                 }
                 // Under load, the backlog of an asynchronous state machine may never end.
-                if self.inbox.shared.events.receiver_count() > 0 {
+                if self.inbox.shared.is_watched() {
                     self.inbox.shared.announce_applied(self.applied);
                 }
                 // A message would wait behind the backlog.
@@ -313,7 +286,7 @@ impl<M: StateMachine> Applier<M> {
             Value::Noop | Value::Membership(_) => self.skip(slot),
             Value::Batch(batch) => {
                 self.apply_batch(slot, batch).await?;
-                if self.is_paused {
+                if self.guard.is_paused() {
                     self.parked.push(Work::Value(slot, value.clone()));
                     return Ok(());
                 }
@@ -326,17 +299,9 @@ impl<M: StateMachine> Applier<M> {
             observer(slot, self.dedup.table());
         }
 
-        if self.mixed.is_some() {
-            self.note_opinion();
-        }
-        if self.machine.held.is_some() || self.held_after().is_some() {
-            self.release_confirmed();
-            // The driver asks for the comparison.
-            self.inbox.shared.wake();
-        } else {
-            self.inbox.with_list(|list| list.waiters.settle(slot));
-        }
-        if slot == self.recorded_slot {
+        self.note_digest();
+        self.settle(slot);
+        if self.guard.is_recorded(slot) {
             self.do_rare(Rare::CheckReplay).await?;
         }
         if slot.number().is_multiple_of(self.inbox.shared.digest_slots) {
@@ -344,7 +309,7 @@ impl<M: StateMachine> Applier<M> {
         }
 
         if let Value::Batch(batch) = value
-            && Marker::fills(batch)
+            && Guard::has_markers(batch)
         {
             self.do_rare(Rare::Markers(batch)).await?;
         }
@@ -445,7 +410,7 @@ impl Untyped {
     /// slot or its replay is in doubt. Rule H1.
     fn send_digest(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        if slot < self.included || self.inbox.shared.replay_objection().is_some() {
+        if slot < self.included || self.inbox.shared.visibility.refuses(Use::Snapshot) {
             return Ok(());
         }
 

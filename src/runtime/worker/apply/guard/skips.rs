@@ -10,22 +10,25 @@ use paxos_core::ids::Slot;
 
 use super::Untyped;
 use crate::base::blocking::spawn_blocking;
-use crate::equal_states::audit::{AuditDir, Standing};
+use crate::equal_states::audit::{AuditDir, AuditStatus};
 use crate::equal_states::skips::{Instance, Next, Progress, SharedSkips, Start};
+use crate::equal_states::visibility::Facts;
 use crate::runtime::mailbox::AuditEvent;
 use crate::types::error::StopReason;
 
 impl Untyped {
     /// Lets audited tables take part in the decisions about panics. Call it after the record is loaded.
     pub(super) async fn enable_skips(&mut self, dir: AuditDir, accepts_change: bool) {
-        let Some(auditee) = self.auditee.as_ref().filter(|_| self.audits_tables()) else { return };
-        let state = auditee.records.recorder.state();
+        let Some(audited) = self.guard.audited.as_ref().filter(|_| self.audits_tables()) else {
+            return;
+        };
+        let state = audited.records.recorder.state();
         let last_panic = state.last_panic();
         let applied = if self.inbox.shared.is_incomplete() { Slot::ZERO } else { self.included };
         let start = Start {
             snapshot: self.applied,
-            logged: self.stored_at_start,
-            recorded: self.recorded_slot,
+            logged: self.guard.stored_at_start,
+            recorded: self.guard.recorded_slot,
             tables: Progress { applied: applied.number(), last_panic: last_panic.number() },
             accepts_change,
             ..Start::default()
@@ -43,50 +46,49 @@ impl Untyped {
         let Ok(skips) = spawn_blocking(load).await else { return };
 
         if skips.is_new_build {
-            self.inbox.shared.agreed.hint();
+            self.inbox.shared.visibility.change(Facts::on_hint);
         }
         let note = skips.rules().note();
-        let found = auditee.records.found;
-        auditee.audit.change(|standing| {
-            standing.on_panic_found(
+        let found = audited.records.found;
+        audited.audit.change(|status| {
+            status.on_panic_found(
                 last_panic,
                 found.unwrap_or_default().max(Slot::new(note.decided_panic)),
             );
             if !accepts_change {
-                standing.on_log_found(Slot::new(note.foreign_through), found.is_some());
+                status.on_log_found(Slot::new(note.foreign_through), found.is_some());
             }
         });
-        self.inbox.shared.skips.get_or_init(|| skips);
+        self.inbox.shared.init_skips(skips);
         self.dedup.keep_earlier_state();
     }
 
     /// Pauses if the tables have not applied the slot that they were just given, and returns whether.
-    pub(super) fn pause_if_waiting(&mut self) -> bool {
-        let skips = self.inbox.shared.skips.get();
-        self.is_paused = skips.is_some_and(|skips| skips.rules().waits_at().is_some());
-        if self.is_paused {
+    pub(in super::super) fn pause_if_waiting(&mut self) -> bool {
+        let skips = self.inbox.shared.skips();
+        self.guard.is_paused = skips.is_some_and(|skips| skips.rules().waits_at().is_some());
+        if self.guard.is_paused {
             self.notify_driver(AuditEvent::Paused);
         }
-        self.is_paused
+        self.guard.is_paused
     }
 
-    pub(super) async fn resume(&mut self, next: Next) -> Result<(), StopReason> {
+    pub(in super::super) async fn resume(&mut self, next: Next) -> Result<(), StopReason> {
         match next {
             // A copy has ended the pause, or will.
-            _ if !self.is_paused || self.inbox.shared.is_incomplete() => {}
+            _ if !self.guard.is_paused || self.inbox.shared.is_incomplete() => {}
             Next::Retry => self.unpark(),
             Next::Copy(source) => {
                 let slot = self.applied.next();
                 tracing::warn!(
                     "asking {source} for a copy, because a command in {slot} panics only here"
                 );
-                let audit =
-                    self.inbox.shared.audit.get().cloned().expect("only audited tables pause");
-                let replaced = audit.standing(Standing::claim);
+                let audit = self.inbox.shared.audit().cloned().expect("only audited tables pause");
+                let replaced = audit.status(AuditStatus::claim);
                 match self.fetch_snapshot(self.applied, Some(source)).await? {
                     Some((meta, image)) => {
                         self.restore(meta, image).await?;
-                        audit.change(|standing| standing.on_continued(replaced));
+                        audit.change(|status| status.on_continued(replaced));
                     }
                     None => self.notify_driver(AuditEvent::CopyAbandoned(source)),
                 }
@@ -96,8 +98,8 @@ impl Untyped {
     }
 
     /// Puts the parked work before all other work.
-    pub(super) fn unpark(&mut self) {
-        self.is_paused = false;
+    pub(in super::super) fn unpark(&mut self) {
+        self.guard.is_paused = false;
         while let Some(work) = self.parked.pop() {
             self.inbox.work.push_front(work);
         }
@@ -106,12 +108,12 @@ impl Untyped {
 
     /// Notes tables that come from a peer. Returns their last panic, if it needs a confirmation.
     pub(super) async fn note_copied_tables(&mut self) -> Slot {
-        let Some((skips, auditee)) =
-            self.inbox.shared.skips.get().cloned().zip(self.auditee.as_ref())
+        let Some((skips, audited)) =
+            self.inbox.shared.skips().cloned().zip(self.guard.audited.as_ref())
         else {
             return Slot::ZERO;
         };
-        let last_panic = auditee.records.recorder.state().last_panic();
+        let last_panic = audited.records.recorder.state().last_panic();
         let applied = self.applied.max(self.included);
         let is_decided = !skips.rules().undoes_panics;
         skips.rules().on_copied(applied);
@@ -123,8 +125,8 @@ impl Untyped {
         if is_decided { Slot::ZERO } else { last_panic }
     }
 
-    pub(super) async fn close_skips(&mut self) {
-        if let Some(skips) = self.inbox.shared.skips.get().cloned() {
+    pub(in super::super) async fn close_skips(&mut self) {
+        if let Some(skips) = self.inbox.shared.skips().cloned() {
             // The runtime may be shutting down.
             let _ = spawn_blocking(move || skips.close()).await;
         }

@@ -9,10 +9,9 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::oneshot;
 
-use super::audit::flatten;
-use super::inbox::Work;
-use super::{Untyped, restore_image};
-use crate::equal_states::audit::{Standing, Subject};
+use super::super::inbox::Work;
+use super::super::{Untyped, restore_image};
+use crate::equal_states::audit::{AuditStatus, Subject};
 use crate::equal_states::copies::{Reason, may_replace};
 use crate::runtime::mailbox::copies::CopyJob;
 use crate::runtime::mailbox::{AuditEvent, CatchUpEvent, Image, WorkerEvent};
@@ -52,7 +51,8 @@ impl Untyped {
             let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
             let restored = restore_image(&mut *self.machine, Slot::ZERO, &meta, image, bounds);
-            flatten(self.inbox.drive(restored).await).map_err(failed)?;
+            let restored = self.inbox.drive(restored).await.map_err(failed)?;
+            restored.map_err(|error| failed(error.to_string()))?;
             self.note_restored().await;
             // The driver may have stopped already.
             let _ = self.events_tx.send(WorkerEvent::Restored(meta));
@@ -72,7 +72,7 @@ impl Untyped {
 
     /// Takes a peer's copy if tables that have never served cannot apply a command of the log, which
     /// an earlier release may have written. Otherwise it returns `reason`.
-    pub(super) async fn replace_failed_replay(
+    pub(in super::super) async fn replace_failed_replay(
         &mut self,
         reason: StopReason,
     ) -> Result<(), StopReason> {
@@ -80,11 +80,11 @@ impl Untyped {
             reason,
             StopReason::Apply { slot, .. } | StopReason::Undecodable { slot, .. } if slot > self.applied
         );
-        let may_copy = self.auditee.as_ref().is_some_and(|auditee| {
-            let own = auditee.audit.standing(Standing::claim);
+        let may_copy = self.guard.audited.as_ref().is_some_and(|audited| {
+            let own = audited.audit.status(AuditStatus::claim);
             may_replace(Reason::FailedSlot {
                 own: &own,
-                has_record: auditee.records.found.is_some(),
+                has_record: audited.records.found.is_some(),
             })
         });
         if !(is_in_command && may_copy) {
@@ -101,12 +101,13 @@ impl Untyped {
     }
 
     /// Takes a peer's snapshot in place of the backlog, if the driver gets one. Rule N18.
-    pub(super) async fn catch_up(&mut self) -> Result<(), StopReason> {
+    pub(in super::super) async fn catch_up(&mut self) -> Result<(), StopReason> {
         let shared = &self.inbox.shared;
         let above = shared.catch_up_above();
         shared.set_catch_up_above(Slot::ZERO);
         // A snapshot would also skip the check of the replay.
-        if self.is_paused || shared.is_incomplete() || self.applied < self.recorded_slot {
+        if self.guard.is_paused || shared.is_incomplete() || self.applied < self.guard.recorded_slot
+        {
             return Ok(());
         }
 
@@ -135,7 +136,7 @@ impl Untyped {
     }
 
     fn is_app(&self) -> bool {
-        self.auditee.as_ref().is_some_and(|auditee| auditee.audit.subject == Subject::App)
+        self.guard.audited.as_ref().is_some_and(|audited| audited.audit.subject == Subject::App)
     }
 
     /// Asks the driver for a snapshot above a slot, and waits for it.

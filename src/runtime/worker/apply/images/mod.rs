@@ -1,17 +1,48 @@
-//! Makes images of the state machine for snapshots, and restores it from them.
+//! The part that stores and replaces the state as a whole. This file makes images for snapshots, and
+//! restores from them.
+
+mod copies;
+mod damage;
+mod floor;
+mod kept;
+mod sync;
 
 use paxos_core::ids::Slot;
 use paxos_core::session::Bounds;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Level;
 
+pub(crate) use self::copies::{overwrite, sync_restored};
+pub(crate) use self::damage::Reopen;
+use self::kept::KeptSlot;
 use super::Untyped;
+use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::{Image, ImageResult, WorkerEvent};
 use crate::runtime::snapshot::image;
+use crate::runtime::snapshot::mark::Mark;
 use crate::runtime::worker::dedup::SessionState;
 use crate::types::error::StopReason;
 use crate::types::machine::SnapshotError;
 use crate::types::machine::any::AnyMachine;
+
+#[derive(Default)]
+pub(super) struct Images {
+    /// Present if the state can be replaced in place.
+    mark: Option<Mark>,
+    /// The slots whose states backups want.
+    kept: Vec<KeptSlot>,
+}
+
+impl Images {
+    pub(super) fn is_replaceable(&self) -> bool {
+        self.mark.is_some()
+    }
+
+    #[inline]
+    pub(super) fn has_kept(&self) -> bool {
+        !self.kept.is_empty()
+    }
+}
 
 /// Restores the state machine from an image, unless it already includes it, and returns the image's
 /// session state. Rule U2.
@@ -39,6 +70,10 @@ pub(crate) async fn restore_image(
 }
 
 impl Untyped {
+    pub(crate) fn set_mark(&mut self, mark: Option<Mark>) {
+        self.images.mark = mark;
+    }
+
     /// Sends an image of the current state to the driver.
     pub(super) async fn send_image(&mut self, above: Slot) -> Result<(), StopReason> {
         let result = self.image(above).await?;
@@ -53,16 +88,12 @@ impl Untyped {
         let slot = self.applied;
         let result = if slot <= above {
             ImageResult::Unchanged
-        } else if self.inbox.shared.is_incomplete() {
-            ImageResult::Nothing("the state is incomplete".to_owned())
+        } else if let Some(refusal) = self.inbox.shared.visibility.refusal(Use::Snapshot) {
+            ImageResult::Nothing(refusal.to_string())
         } else if slot < self.included {
             ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
-        } else if let Some(objection) = self.inbox.shared.replay_objection() {
-            ImageResult::Nothing(objection.to_owned())
-        } else if slot < self.recorded_slot {
-            ImageResult::Nothing("the replay has not been checked yet".to_owned())
-        } else if let Err(error) = self.store_standing().await {
-            ImageResult::Nothing(error)
+        } else if let Err(error) = self.store_findings().await {
+            ImageResult::Nothing(error.to_string())
         } else {
             let image = self.inbox.drive(self.machine.snapshot()).await;
             let what = |what| StopReason::Apply { slot, what: format!("in a snapshot: {what}") };
@@ -112,19 +143,21 @@ impl Untyped {
             };
             self.dedup.restore(session_state).map_err(|error| failed(error.to_string()))?;
             self.inbox.shared.set_level(self.dedup.level());
-            self.applied = slot;
+            let replaced = core::mem::replace(&mut self.applied, slot);
             // The restored state includes the skipped slots.
             self.skipped = None;
             self.machine.forget_held();
             self.inbox.with_list(|list| list.waiters.skip(slot));
             self.inbox.shared.unapplied.forget_through(slot);
             self.inbox.shared.unapplied.record_level(slot, self.dedup.level().machine);
+            // The copy may hold slots that only its source has computed in this way.
             self.note_state_change(slot);
-            self.discard_unagreed();
+            // After `forget_through`, which tells a stream that this wakes where the log begins now.
+            self.inbox.shared.visibility.change(|facts| facts.on_replaced(replaced));
             self.note_restored().await;
             if is_incomplete {
                 Box::pin(self.mark_complete()).await?;
-            } else if self.is_paused {
+            } else if self.guard.is_paused() {
                 self.unpark();
             }
 

@@ -47,9 +47,9 @@ pub(crate) trait SecondMachine: Send + Sync {
     ) -> io::Result<BoxFuture<'_, ()>>;
 }
 
-pub(super) struct Second<M: StateMachine> {
-    pub(super) machine: Option<Box<M>>,
-    pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
+pub(crate) struct Second<M: StateMachine> {
+    pub(crate) machine: Option<Box<M>>,
+    pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
 impl<M: StateMachine> SecondMachine for Second<M> {

@@ -10,14 +10,13 @@ use paxos_core::ids::{Slot, Time};
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::inbox::{ApplyInbox, SWEEP_INTERVAL};
+use super::super::inbox::{ApplyInbox, SWEEP_INTERVAL};
 use crate::base::task::spawn_task;
-use crate::equal_states::agreed::Slots;
+use crate::equal_states::visibility::Use;
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::reply::{AnswerSender, Query, Waiter};
 use crate::runtime::pipeline::waiters::{Limit, Waiting};
 use crate::runtime::shared::Shared;
-use crate::runtime::status::Leadership;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::machine::{AnswerQueries, QueryCallers, QueryFailure};
 
@@ -57,20 +56,17 @@ impl<Q: Send + 'static, A: Send + 'static> ReadsBeside<Q, A> {
         self.callers.waiting += 1;
     }
 
-    /// Answers the reads, once most voters have agreed on the slot `unagreed`. Rule H28.
-    pub(super) fn start(self, unagreed: Option<Slot>) {
+    /// Answers the reads, once the state of `slot` may be shown.
+    pub(super) fn start(self, usage: Use, slot: Slot) {
         let Self { answer_queries, queries, mut callers } = self;
-        // Only stale reads come due without a leader, and those must not need the peers.
-        let has_leader = |_: &Slot| *callers.shared.leadership.borrow() != Leadership::Unknown;
-        match unagreed.filter(has_leader) {
-            _ if queries.is_empty() => {}
-            None => drop(spawn_task(answer_queries(queries, Box::new(callers)))),
-            Some(slot) => drop(spawn_task(Box::pin(async move {
-                if callers.await_agreement(slot).await {
-                    answer_queries(queries, Box::new(callers)).await;
-                }
-            }))),
+        if callers.shared.visibility.shows(usage, slot) {
+            return drop(spawn_task(answer_queries(queries, Box::new(callers))));
         }
+        spawn_task(Box::pin(async move {
+            if callers.until_shown(usage, slot).await {
+                answer_queries(queries, Box::new(callers)).await;
+            }
+        }));
     }
 }
 
@@ -96,8 +92,8 @@ impl<A> Callers<A> {
         self.waiting -= 1;
         self.shared.admission.release(caller.bucket, 1);
 
-        // The query itself may have found the damage. Rule X6.
-        let answer = if self.shared.is_damaged() { Err(Rejection::Diverged) } else { answer };
+        let is_refused = self.shared.visibility.refuses(Use::Read);
+        let answer = if is_refused { Err(Rejection::Diverged) } else { answer };
         // The caller may have stopped waiting.
         let _ = caller.reply_tx.send(answer.map_err(ClientError::Rejected));
     }
@@ -105,25 +101,20 @@ impl<A> Callers<A> {
 
 impl<A: Send> Callers<A> {
     /// Returns false once no caller waits any more.
-    async fn await_agreement(&mut self, slot: Slot) -> bool {
-        let mut agreed_rx = self.shared.agreed.subscribe();
-        loop {
-            let Slots { agreed, discarded } = *agreed_rx.borrow_and_update();
-            let is_lost = discarded >= slot || self.shared.is_diverged();
-            if !is_lost && agreed >= slot {
-                return true;
-            }
-
+    async fn until_shown(&mut self, usage: Use, slot: Slot) -> bool {
+        while !self.is_empty() {
+            let shown = self.shared.visibility.until_shown(usage, slot);
+            let is_refused = match timeout(SWEEP_INTERVAL, shown).await {
+                Ok(Ok(())) => return true,
+                outcome => outcome.is_ok(),
+            };
             for position in 0..self.by_position.len() {
-                if self.is_waiting(position) && is_lost {
+                if self.is_waiting(position) && is_refused {
                     self.finish(position, Err(Rejection::Diverged));
                 }
             }
-            if self.is_empty() {
-                return false;
-            }
-            let _is_late = timeout(SWEEP_INTERVAL, agreed_rx.changed()).await;
         }
+        false
     }
 }
 

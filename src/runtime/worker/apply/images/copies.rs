@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::Untyped;
 use super::kept::KeptSlot;
+use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::copies::{
     CopyEvent, CopyFailure, CopyJob, Holdings, OpenedViews, Piece,
 };
@@ -91,13 +92,13 @@ pub(crate) async fn sync_restored(machine: &mut AnyMachine, slot: Slot) -> io::R
 }
 
 impl Untyped {
-    pub(super) async fn work_on_copy(&mut self, job: CopyJob) -> Result<(), StopReason> {
+    pub(in super::super) async fn work_on_copy(&mut self, job: CopyJob) -> Result<(), StopReason> {
         let event = match job {
             CopyJob::OpenViews { id, count, holdings } => {
                 CopyEvent::Opened(id, self.open_views(count, holdings).await)
             }
             CopyJob::Keep { cut, slot, count } => {
-                self.kept.push(KeptSlot { cut, slot, count });
+                self.images.kept.push(KeptSlot { cut, slot, count });
                 return Ok(());
             }
             CopyJob::OpenKept { cut } => {
@@ -105,7 +106,7 @@ impl Untyped {
                 return Ok(());
             }
             CopyJob::DropKept { cut } => {
-                self.kept.retain(|kept| kept.cut != cut);
+                self.images.kept.retain(|kept| kept.cut != cut);
                 return Ok(());
             }
             CopyJob::ListHoldings => {
@@ -139,8 +140,8 @@ impl Untyped {
         if self.inbox.shared.is_incomplete() || self.applied < self.included {
             return Err("the state is incomplete, or ahead of the log".to_owned());
         }
-        if self.inbox.shared.withholds_copies() {
-            return Err("the state differs from the cluster's".to_owned());
+        if let Some(refusal) = self.inbox.shared.visibility.refusal(Use::Copy) {
+            return Err(refusal.to_string());
         }
 
         self.report_skipped();
@@ -257,8 +258,12 @@ impl Untyped {
         Ok(())
     }
 
-    pub(super) async fn write_mark(&mut self, slot: Option<Slot>) -> Result<(), StopReason> {
-        let mark = self.mark.as_ref().expect("only a state with a mark is replaced in place");
+    pub(in super::super) async fn write_mark(
+        &mut self,
+        slot: Option<Slot>,
+    ) -> Result<(), StopReason> {
+        let mark =
+            self.images.mark.as_ref().expect("only a state with a mark is replaced in place");
         let written = self.inbox.drive((mark.write)(slot.map(|slot| slot.max(mark.floor)))).await;
         written.and_then(|result| result.map_err(|error| error.to_string())).map_err(|cause| {
             let what = format!("cannot record whether the state is complete: {cause}");

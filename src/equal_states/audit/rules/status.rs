@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::verdict::Impasse;
 use super::{Action, Depth, Evidence, Marker, Past, Provenance, Report, Subject};
 use crate::equal_states::copies::{Basis, Claim};
+use crate::equal_states::visibility::{AuditFacts, ReplayCheck, Verification};
 
-/// The part of a standing that is stored as soon as it changes.
+/// The part of a status that is stored as soon as it changes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub(crate) struct Findings {
     pub(crate) provenance: Provenance,
@@ -26,9 +27,9 @@ pub(crate) struct Findings {
     /// Whether `diverged` stems from a dispute, and not from a lost verdict.
     #[serde(skip)]
     pub(crate) is_suspended: bool,
-    /// Whether another party to that dispute has a confirmation that this state lacks.
+    /// Whether another party to that dispute has a confirmation that this state lacks, or has outvoted it.
     #[serde(skip)]
-    pub(crate) is_outranked: bool,
+    pub(crate) is_outdated: bool,
 }
 
 /// Describes the state that an earlier incarnation has recorded.
@@ -108,7 +109,7 @@ pub(crate) enum Task {
     CountDifference,
     /// Log the cause, drop the cached replies, store the findings and save the state.
     Stop(Stop, String),
-    /// Restore a snapshot of this replica, and then call [`Standing::on_repaired`].
+    /// Restore a snapshot of this replica, and then call [`AuditStatus::on_repaired`].
     Repair(ReplicaId),
 }
 
@@ -135,7 +136,7 @@ struct Answer {
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
-pub(crate) struct Standing {
+pub(crate) struct AuditStatus {
     subject: Subject,
     pub(crate) findings: Findings,
     /// The slot of the snapshot that the state was last restored from, or of the stored tables.
@@ -166,7 +167,7 @@ pub(crate) struct Standing {
     choice: Choice,
 }
 
-impl Standing {
+impl AuditStatus {
     /// Starts an incarnation whose stored state includes `restored`.
     pub(crate) fn new(subject: Subject, findings: Findings, restored: Slot) -> Self {
         let is_unverified = subject == Subject::Tables;
@@ -184,7 +185,7 @@ impl Standing {
         head.slot > self.restored
     }
 
-    /// Takes the past that was recorded with the state of `slot`, after [`Standing::on_record_found`].
+    /// Takes the past that was recorded with the state of `slot`, after [`AuditStatus::on_record_found`].
     /// It holds only if nothing up to that slot is replayed unchecked.
     pub(crate) fn on_past_found(&mut self, slot: Slot, past: Past) {
         let is_checked = matches!(self.replay, Replay::Pending(head) if head.slot >= slot);
@@ -202,9 +203,7 @@ impl Standing {
 
     /// Returns whether a copy that no verdict has ordered could destroy a state or evidence that no peer has.
     pub(crate) fn is_unique(&self) -> bool {
-        self.is_diverged()
-            || self.replay_objection().is_some()
-            || self.is_recomputed && !self.is_confirmed
+        self.is_diverged() || self.is_replay_in_doubt() || self.is_recomputed && !self.is_confirmed
     }
 
     /// Takes the result of comparing the replay with the record. Rules H15 and H29.
@@ -232,7 +231,7 @@ impl Standing {
         };
     }
 
-    /// Takes the last slot that another build may have applied, after any [`Standing::on_record_found`].
+    /// Takes the last slot that another build may have applied, after any [`AuditStatus::on_record_found`].
     pub(crate) fn on_log_found(&mut self, last: Slot, has_record: bool) {
         if self.is_upgraded || !has_record {
             self.foreign_through = last;
@@ -242,7 +241,7 @@ impl Standing {
     /// Notes that a command in `slot` has panicked, and was undone. Rules H22 and H23.
     #[allow(dead_code, reason = "only tables undo a command")]
     pub(crate) fn on_panic(&mut self, slot: Slot) {
-        if slot <= self.foreign_through && self.replay_objection().is_none() {
+        if slot <= self.foreign_through && !self.is_replay_in_doubt() {
             self.replay = Replay::Changed { slot, field: "a command that now panics".to_owned() };
         }
         self.unconfirmed_panic.get_or_insert(slot);
@@ -257,7 +256,7 @@ impl Standing {
     #[allow(dead_code, reason = "only tables note a digest")]
     pub(crate) fn on_contradicted(&mut self, slot: Slot) {
         // A record of that slot names the table.
-        if self.replay_objection().is_none() {
+        if !self.is_replay_in_doubt() {
             self.replay = Replay::Changed { slot, field: "the tables".to_owned() };
         }
     }
@@ -320,12 +319,30 @@ impl Standing {
         if let Replay::Pending(head) = self.replay { Some(head.slot) } else { None }
     }
 
-    /// Returns why no snapshot or digest may come from the replayed state. Rules H15 and H20.
-    pub(crate) fn replay_objection(&self) -> Option<&'static str> {
+    /// Returns whether the replay has yet to reproduce the record, or has failed to. Rules H15 and H20.
+    pub(crate) fn is_replay_in_doubt(&self) -> bool {
+        self.replay_check() != ReplayCheck::Passed
+    }
+
+    fn replay_check(&self) -> ReplayCheck {
         match self.replay {
-            Replay::Unchecked | Replay::Unchanged(_) => None,
-            Replay::Pending(_) => Some("the replay has not reached the recorded state yet"),
-            Replay::Changed { .. } => Some("replaying the log has changed the state"),
+            Replay::Unchecked | Replay::Unchanged(_) => ReplayCheck::Passed,
+            Replay::Pending(_) => ReplayCheck::Pending,
+            Replay::Changed { .. } => ReplayCheck::Failed,
+        }
+    }
+
+    pub(crate) fn facts(&self) -> AuditFacts {
+        AuditFacts {
+            is_diverged: self.is_diverged(),
+            is_chosen: self.is_suspended_choice(),
+            replay: self.replay_check(),
+            verification: if self.is_unverified {
+                Verification::Awaited
+            } else {
+                Verification::Done
+            },
+            panic: self.unconfirmed_panic,
         }
     }
 
@@ -344,7 +361,7 @@ impl Standing {
             let cause = "replaying the log changed the state of another member, whose health names \
                          the field, and this one has no record to check its own replay against";
             (cause.to_owned(), Remedy::PreviousRelease)
-        } else if self.findings.is_outranked {
+        } else if self.findings.is_outdated {
             let hint = "another replica has a confirmed state that this one may not descend from";
             (format!("{cause}; {hint}"), Remedy::Choice)
         } else if self.findings.is_suspended || self.impasse == Some(Impasse::Dispute) {
@@ -356,9 +373,9 @@ impl Standing {
 
     /// Returns whether suspended tables may be copied before a verdict has kept them. That verdict
     /// may need the vote of the replica that asks, which it cannot give while it is far behind.
-    pub(crate) fn is_suspended_choice(&self) -> bool {
+    fn is_suspended_choice(&self) -> bool {
         let is_chosen = self.subject == Subject::Tables && self.choice == Choice::Holds;
-        is_chosen && self.findings.is_suspended && self.replay_objection().is_none()
+        is_chosen && self.findings.is_suspended && !self.is_replay_in_doubt()
     }
 
     /// Returns what speaks for the state when a copy is asked for, by this replica or from it.
@@ -384,7 +401,7 @@ impl Standing {
         Claim {
             basis,
             past,
-            is_in_doubt: self.is_diverged() || self.replay_objection().is_some(),
+            is_in_doubt: self.is_diverged() || self.is_replay_in_doubt(),
             is_unverified: self.is_unverified,
             is_unchecked: self.is_unverified
                 && (is_own_work && self.is_upgraded || basis == Basis::Replay),
@@ -393,15 +410,15 @@ impl Standing {
         }
     }
 
-    /// Stops serving from tables that a peer has refused, which can answer no check. The next verdict
-    /// or an operator decides. Returns whether they have served until now.
+    /// Stops serving from tables that most voters have outvoted, or that a peer at a panic has refused.
+    /// The next verdict or an operator decides. Returns whether they have served until now.
     pub(crate) fn on_contested(&mut self, cause: &str, is_different: bool) -> bool {
         let was_serving = !self.is_diverged() && self.choice != Choice::Holds;
         if was_serving {
             self.withdraw_unchecked(cause, is_different);
             self.findings.is_suspended = true;
             // Otherwise a majority of replays would be kept while that peer counts as absent.
-            self.findings.is_outranked = true;
+            self.findings.is_outdated = true;
         }
         was_serving
     }
@@ -422,7 +439,7 @@ impl Standing {
     /// Notes that these tables, which do not serve, have let a skip of `slot` go ahead. No verdict may
     /// then make them serve unless a peer that has served agrees with them after that slot.
     pub(crate) fn on_denied(&mut self, slot: Slot) {
-        self.findings.is_outranked |= self.findings.is_suspended;
+        self.findings.is_outdated |= self.findings.is_suspended;
         self.answer.take_if(|answer| answer.slot < slot);
     }
 
@@ -501,7 +518,7 @@ impl Standing {
             // Tables are copied on request. The marker only gives that copy a later slot.
             Action::Snapshot if self.subject == Subject::Tables => Vec::new(),
             Action::Snapshot => vec![Task::Snapshot],
-            Action::Suspend { field, is_outranked } => self.suspend(field, is_outranked),
+            Action::Suspend { field, is_outdated } => self.suspend(field, is_outdated),
             Action::Refuse => self.withdraw(None, Some(Impasse::ChangedReplay)),
             Action::Withdraw { field } => self.withdraw(field, None),
             Action::Repair { field, source } => {
@@ -518,7 +535,7 @@ impl Standing {
             Some(Answer { slot, last_command, keeps_choice: is_chosen, ..Answer::default() });
         self.source = None;
 
-        let Findings { provenance, mixed_since, is_suspended, is_outranked, .. } = self.findings;
+        let Findings { provenance, mixed_since, is_suspended, is_outdated, .. } = self.findings;
         let is_upgraded = self.is_upgraded;
         let mut evidence = Evidence { is_suspended, is_chosen, is_upgraded, ..Evidence::default() };
         match self.replay {
@@ -536,7 +553,7 @@ impl Standing {
             mixed_since,
             evidence: Some(evidence),
             past: self.past.clone(),
-            is_outranked,
+            is_outdated,
             is_idle: self.confirmed_command == Some(last_command),
             panicked_at: self.unconfirmed_panic.map(Slot::number),
             is_panic_inherited: self.is_panic_inherited,
@@ -588,7 +605,7 @@ impl Standing {
 
     fn end_dispute(&mut self) {
         self.findings.is_suspended = false;
-        self.findings.is_outranked = false;
+        self.findings.is_outdated = false;
         self.impasse = None;
     }
 
@@ -599,7 +616,7 @@ impl Standing {
     }
 
     /// Stops serving from a state that may yet be kept. Rule H17.
-    fn suspend(&mut self, field: Option<u16>, is_outranked: bool) -> Vec<Task> {
+    fn suspend(&mut self, field: Option<u16>, is_outdated: bool) -> Vec<Task> {
         let mut task = Task::Store;
         if !self.is_diverged() {
             let location = self.locate(field);
@@ -612,7 +629,7 @@ impl Standing {
         }
 
         self.impasse = Some(Impasse::Dispute);
-        self.findings.is_outranked |= is_outranked && self.findings.is_suspended;
+        self.findings.is_outdated |= is_outdated && self.findings.is_suspended;
         vec![task]
     }
 
@@ -664,7 +681,7 @@ impl Standing {
         self.findings.mixed_since = None;
     }
 
-    /// Notes that the snapshot of the last [`Standing::on_restored`] was that of a [`Task::Repair`].
+    /// Notes that the snapshot of the last [`AuditStatus::on_restored`] was that of a [`Task::Repair`].
     pub(crate) fn on_repaired(&mut self) {
         if let Some(Source { past }) = self.source.take() {
             self.is_confirmed = true;
@@ -674,7 +691,7 @@ impl Standing {
         self.resume();
     }
 
-    /// Notes that the last [`Standing::on_restored`] has ended a panic. Such a copy descends from the
+    /// Notes that the last [`AuditStatus::on_restored`] has ended a panic. Such a copy descends from the
     /// tables that it has replaced, so it keeps their past.
     pub(crate) fn on_continued(&mut self, replaced: Claim) {
         if replaced.basis == Basis::Confirmed {

@@ -1,29 +1,35 @@
-//! Answers clients: the replies to applied commands, and the reads that have become due.
+//! The part that answers clients. This file has the replies to applied commands.
 
+mod beside;
+mod reads;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use paxos_core::ids::{Slot, Time};
+use paxos_core::ids::Slot;
 use paxos_core::value::Command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tracing::{Instrument as _, Span};
+use tracing::Span;
 
 use super::Applier;
-use super::beside::ReadsBeside;
-use crate::runtime::pipeline::reply::{Failed, Query, ReplySender, Waiter};
+use crate::equal_states::visibility::{Use, Visible};
+use crate::runtime::pipeline::reply::{Failed, ReplySender, Waiter};
 use crate::runtime::pipeline::run::{Callers, Retry};
 use crate::runtime::pipeline::session::{RequestPosition, opens};
 use crate::runtime::pipeline::timeline::{self, Stage};
 use crate::runtime::pipeline::wait_list::WaitList;
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::runtime::worker::dedup::Disposition;
-use crate::types::error::{ClientError, Rejection, StopReason, Uncertainty};
+use crate::types::error::{ClientError, Uncertainty};
 use crate::types::machine::StateMachine;
-use crate::types::machine::hooks::TableHooks;
 use crate::types::request::Applied;
 
-/// So many answers are sent together. Their callers then run on another thread, beside the next queries.
-const ANSWERS_MAX: usize = 32;
+#[derive(Default)]
+pub(super) struct Replies {
+    /// The session requests answered in the current batch.
+    finished: Vec<RequestPosition>,
+}
 
 /// What became of a command of this node's clients.
 struct Outcome<R> {
@@ -33,10 +39,27 @@ struct Outcome<R> {
     group: Option<Vec<R>>,
 }
 
-/// An outcome whose callers stay on the waiting list, where they can time out. Rules H22 and H28.
-pub(super) struct Held<R> {
-    command: Command,
-    outcome: Outcome<R>,
+/// The outcomes that may not leave yet, oldest first. Present for as long as new ones must wait too.
+/// Their callers stay on the waiting list, where they can time out.
+pub(super) struct Held<R>(Option<VecDeque<(Command, Outcome<R>)>>);
+
+impl<R> Default for Held<R> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<R> Held<R> {
+    #[inline]
+    pub(super) fn is_active(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+/// Returns whether some replies must wait.
+#[inline]
+fn is_limited(visible: Visible) -> bool {
+    visible != Visible::ALL && !matches!(visible, Visible::Refuse(_))
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -87,14 +110,14 @@ impl<M: StateMachine> Applier<M> {
         let mut replies = replies.into_iter();
         let mut groups = groups.into_iter();
         let shared = Arc::clone(&self.inbox.shared);
-        let is_diverged = shared.is_diverged();
-        let is_held = self.held_after().is_some() || self.machine.held.is_some();
+        let visible = shared.visibility.decide(Use::Reply);
+        let is_held = is_limited(visible) || self.machine.held.is_active();
         let mut list = shared.wait_list();
         for (index, command) in batch.commands().iter().enumerate() {
             let disposition = self.dedup.dispositions()[index];
             let mut reply = None;
             let mut group = None;
-            if is_diverged {
+            if matches!(visible, Visible::Refuse(_)) {
                 // The reply may be wrong, so the client gets `ReplyNotKept`. Rule H12.
             } else if disposition == Disposition::Apply && command.is_group {
                 let count = groups.next().unwrap_or_default();
@@ -116,10 +139,7 @@ impl<M: StateMachine> Applier<M> {
 
             let outcome = Outcome { slot, disposition, reply, group };
             if is_held {
-                self.machine
-                    .held
-                    .get_or_insert_default()
-                    .push_back(Held { command: command.clone(), outcome });
+                self.machine.held.0.get_or_insert_default().push_back((command.clone(), outcome));
             } else {
                 self.deliver(&mut list, command, outcome);
             }
@@ -128,20 +148,35 @@ impl<M: StateMachine> Applier<M> {
         self.finish_delivery(&mut list);
     }
 
+    /// Call it after each slot. It ends the requests that were proposed in that slot, and lost it.
+    #[inline]
+    pub(super) fn settle(&mut self, slot: Slot) {
+        let visible = self.inbox.shared.visibility.decide(Use::Reply);
+        if self.machine.held.is_active() || is_limited(visible) {
+            self.release_held();
+            // After a panic, the driver asks for the comparison.
+            self.inbox.shared.wake();
+        } else {
+            self.inbox.with_list(|list| list.waiters.settle(slot));
+        }
+    }
+
     /// Delivers the held outcomes that need not wait any longer.
     #[cold]
-    pub(super) fn release_confirmed(&mut self) {
-        let held_after = self.held_after();
-        let through = held_after.unwrap_or(self.applied);
-        let mut held = self.machine.held.take().unwrap_or_default();
-        let count = held.partition_point(|held| held.outcome.slot <= through);
+    pub(super) fn release_held(&mut self) {
         let shared = Arc::clone(&self.inbox.shared);
+        // A refusal leaves them held. `ReplyNotKept` would claim an effect that a skip may have
+        // undone, and after the repair their callers retry and get the right reply.
+        let Visible::Through(last) = shared.visibility.decide(Use::Reply) else { return };
+        let through = last.min(self.applied);
+        let mut held = self.machine.held.0.take().unwrap_or_default();
+        let count = held.partition_point(|(_, outcome)| outcome.slot <= through);
         let mut list = shared.wait_list();
-        for Held { command, outcome } in held.drain(..count) {
+        for (command, outcome) in held.drain(..count) {
             self.deliver(&mut list, &command, outcome);
         }
 
-        self.machine.held = held_after.map(|_| held);
+        self.machine.held.0 = Some(held).filter(|_| last < Slot::MAX);
         list.waiters.settle(through);
         self.finish_delivery(&mut list);
     }
@@ -174,8 +209,8 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn finish_delivery(&mut self, list: &mut WaitList) {
-        if !self.finished.is_empty() {
-            self.inbox.shared.numbering.finish(self.finished.drain(..));
+        if !self.replies.finished.is_empty() {
+            self.inbox.shared.numbering.finish(self.replies.finished.drain(..));
         }
         self.inbox.release(list);
     }
@@ -186,10 +221,9 @@ impl<M: StateMachine> Applier<M> {
         disposition: Disposition,
         slot: Slot,
     ) -> Result<T, ClientError> {
-        let last_panic = || Some(self.auditee.as_ref()?.records.recorder.state().last_panic());
         match self.dedup.cached_reply(command, disposition, slot) {
             // This may be a command that was undone.
-            Err(ClientError::ReplyNotKept { .. }) if last_panic() > Some(Slot::ZERO) => {
+            Err(ClientError::ReplyNotKept { .. }) if self.guard.has_panicked() => {
                 Err(ClientError::Unknown(Uncertainty::SessionLost))
             }
             outcome => outcome,
@@ -213,7 +247,7 @@ impl<M: StateMachine> Applier<M> {
 
         reply_tx.send(match outcome {
             Ok(reply) => {
-                self.finished.extend(position);
+                self.replies.finished.extend(position);
                 Ok(Applied { slot, reply })
             }
             Err(error) => {
@@ -241,119 +275,6 @@ impl<M: StateMachine> Applier<M> {
                 }
             }
             (Callers::One(_), Ok(_)) => unreachable!("a lone caller is not a run"),
-        }
-    }
-
-    /// Answers the reads whose read index is applied. Rule R4.
-    ///
-    /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
-    pub(super) async fn answer_reads(&mut self) -> Result<(), StopReason> {
-        let slot = self.applied;
-        // An answer could be wrong: the replay has not reproduced the record yet (H15), no peer has
-        // compared the tables (H18), or a copy is half written (N13).
-        if slot < self.recorded_slot || self.holds_reads() || self.inbox.shared.is_incomplete() {
-            return Ok(());
-        }
-
-        self.inbox.begin_read_pass(slot);
-        let due = self.inbox.shared.wait_list().reads_due(slot);
-        // This loop never waits for such reads, so they all see the state that is captured here.
-        let tables = M::hooks().tables.filter(|_| due > 0);
-        let answer_queries = tables.map(|tables| (tables.query_beside)(&self.machine));
-        let mut beside = answer_queries.map(|answer| ReadsBeside::new(answer, &self.inbox, due));
-
-        for _ in 0..due {
-            // Take one at a time, so that timeouts and shutdown still reach the others.
-            let now = self.inbox.clock.now();
-            let next = self.inbox.shared.wait_list().next_read(slot, now);
-            let Some(read) = next else { break };
-
-            let Some(read) = self.unless_trivial(read) else { continue };
-            read.waiter.enter(Stage::Applying);
-            if let (Some(beside), Some(TableHooks { query_in_span, .. })) =
-                (&mut beside, M::hooks().tables)
-            {
-                beside.push(read, |query, span| query_in_span(&self.machine, query, span));
-            } else {
-                self.run_query(read, now).await;
-            }
-        }
-
-        self.inbox.has_reads = self.inbox.with_list(|list| {
-            list.send_answers();
-            list.has_reads()
-        });
-        self.inbox.may_have_woken |= due > 0;
-
-        if let Some(beside) = beside {
-            beside.start(self.unagreed());
-        }
-        self.inbox.advance_read_pass(due);
-        Ok(())
-    }
-
-    /// Answers a read that needs no call of the state machine, or else returns it.
-    fn unless_trivial(&mut self, read: Waiting) -> Option<Waiting> {
-        let shared = &self.inbox.shared;
-        match read.waiter {
-            Waiter::Query(ref query) => {
-                if !query.is_gone() && !shared.is_diverged() && !shared.is_damaged() {
-                    return Some(read);
-                }
-                shared.reject(read, ClientError::Rejected(Rejection::Diverged));
-            }
-            Waiter::Session(barrier, _) => {
-                shared.admission.release(read.load.bucket, 1);
-                // The caller may have stopped waiting.
-                let _ = barrier.send(Ok(self.applied));
-            }
-            Waiter::Command(_) | Waiter::Group(_) => unreachable!("a command is not a read"),
-        }
-
-        self.inbox.may_have_woken = true;
-        None
-    }
-
-    /// Runs a query on this task. Its caller stays on the waiting list, where it can time out.
-    ///
-    /// Answers are sent together, because a caller that was woken between two queries could be held up
-    /// by the second, and passing it to another thread has a cost.
-    async fn run_query(&mut self, mut read: Waiting, began: Time) {
-        let Waiter::Query(asked) = &mut read.waiter else { unreachable!("the read has a query") };
-        let asked = Query::<M::Query, M::Answer>::downcast_mut(&mut **asked);
-        let query = asked.query.take().expect("a query runs once");
-        let span = asked.span.take();
-        self.inbox.shared.wait_list().begin_query(read);
-
-        let mut answering = self.machine.query(query);
-        if let Some(span) = span {
-            answering = Box::pin(answering.instrument(*span));
-        }
-        let slot = self.applied.number();
-        let answered = self.inbox.drive_from(began, answering).await.map_err(|what| {
-            // A query changes no state, so the node keeps running. Otherwise a client that
-            // retried on each node would stop them all.
-            tracing::error!(slot, %what, "the state machine panicked in a query");
-            ClientError::Rejected(Rejection::Answer(format!("the state machine panicked: {what}")))
-        });
-
-        // The query itself may have found the damage. Rule X6.
-        let refusal = Err(ClientError::Rejected(Rejection::Diverged));
-        let answer = if self.inbox.shared.is_damaged() { refusal } else { answered };
-        let ended = self.inbox.clock.now();
-        self.inbox.shared.meters.apply_time.on_query(began, ended);
-        let is_slice_over = self.inbox.is_slice_over(ended);
-        self.inbox.may_have_woken = self.inbox.with_list(|list| {
-            let is_sending = list.end_query::<M::Query, _>(answer) >= ANSWERS_MAX || is_slice_over;
-            if is_sending {
-                list.send_answers();
-            }
-            is_sending
-        });
-
-        if is_slice_over {
-            // A query may never yield by itself.
-            self.inbox.yield_now().await;
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::base::blocking::spawn_blocking;
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{AuditDir, AuditOptions, Durability};
 use crate::equal_states::migration_step::Build;
+use crate::equal_states::visibility::ReplayCheck;
 use crate::runtime::worker::recorder::{CPU_SHARE, MACHINE_FILE, RecordFiles};
 use crate::types::error::StopReason;
 use crate::types::machine::StateDigest;
@@ -103,7 +104,7 @@ impl Untyped {
         is_routine: bool,
     ) {
         // A state on disk is not rebuilt from the log.
-        if self.included > Slot::ZERO || self.mark.is_some() {
+        if self.included > Slot::ZERO || self.images.is_replaceable() {
             return;
         }
 
@@ -119,7 +120,7 @@ impl Untyped {
         let load = move || {
             // Peers compare it before they take a snapshot for their backlog. Rule N18.
             if let Some(program) = (loading.program)() {
-                shared.build.get_or_init(|| Build::of(program));
+                shared.init_build(Build::of(program));
             }
             remove_recorded_snapshot(&dir);
             loading.load()
@@ -128,8 +129,11 @@ impl Untyped {
         let stored = loaded.inspect_err(|error| self.report_unchecked(error)).ok().flatten();
         let stored = stored.filter(|(slot, _)| *slot > self.applied);
 
-        self.recorded_slot = stored.map_or(Slot::ZERO, |(slot, _)| slot);
-        self.machine_record = Some(Box::new(MachineRecord {
+        if let Some((slot, _)) = stored {
+            self.guard.recorded_slot = slot;
+            self.set_replay_check(ReplayCheck::Pending);
+        }
+        self.guard.machine_record = Some(Box::new(MachineRecord {
             file,
             expected: stored.map(|(_, digest)| digest),
             accepts_change: options.accept_changed_replay,
@@ -138,9 +142,15 @@ impl Untyped {
         }));
     }
 
+    pub(in super::super) fn skip_machine_record(&mut self) {
+        if self.guard.machine_record.is_some() {
+            self.set_replay_check(ReplayCheck::Passed);
+        }
+    }
+
     /// Schedules a record, after a command.
-    pub(super) fn note_unrecorded(&mut self) {
-        if let Some(record) = &mut self.machine_record
+    pub(in super::super) fn note_unrecorded(&mut self) {
+        if let Some(record) = &mut self.guard.machine_record
             && !core::mem::replace(&mut record.has_changed, true)
             && record.is_routine
         {
@@ -148,8 +158,9 @@ impl Untyped {
         }
     }
 
-    pub(super) async fn record_machine_routinely(&mut self) {
-        let Some(record) = self.machine_record.as_ref().filter(|record| record.has_changed) else {
+    pub(in super::super) async fn record_machine_routinely(&mut self) {
+        let Some(record) = self.guard.machine_record.as_ref().filter(|record| record.has_changed)
+        else {
             return;
         };
         let is_due = record.file.next.lock().is_some_and(|at| at <= self.inbox.clock.now());
@@ -161,7 +172,7 @@ impl Untyped {
     }
 
     /// Records the state of a node that is shut down.
-    pub(super) async fn record_machine_at_end(&mut self) {
+    pub(in super::super) async fn record_machine_at_end(&mut self) {
         if let Some(storing) = self.begin_machine_record().await
             && timeout(LAST_RECORD_TIMEOUT, storing).await.is_err()
         {
@@ -171,12 +182,12 @@ impl Untyped {
 
     /// Takes the digest if the state has changed, and returns the work of storing it.
     async fn begin_machine_record(&mut self) -> Option<impl Future<Output = ()> + use<>> {
-        let record = self.machine_record.as_mut()?;
+        let record = self.guard.machine_record.as_mut()?;
         let file = Arc::clone(&record.file);
         let slot = self.applied;
         // A replay may not have reached the stored record, which is then the better one.
         if !core::mem::take(&mut record.has_changed)
-            || slot < self.recorded_slot
+            || slot < self.guard.recorded_slot
             || self.machine.applied() > Slot::ZERO
         {
             return None;
@@ -199,10 +210,9 @@ impl Untyped {
         })
     }
 
-    /// Compares the state with the record of the slot that was just applied.
     pub(super) fn check_machine_replay(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        let Some(record) = &mut self.machine_record else { return Ok(()) };
+        let Some(record) = &mut self.guard.machine_record else { return Ok(()) };
         let Some(expected) = record.expected.take() else { return Ok(()) };
         let accepts_change = record.accepts_change;
         let file = Arc::clone(&record.file);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use paxos_core::ids::Slot;
 
 use super::Untyped;
+use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::WorkerEvent;
 use crate::runtime::mailbox::copies::CopyEvent;
 
@@ -17,16 +18,16 @@ pub(super) struct KeptSlot {
 
 impl Untyped {
     /// Opens the views of the slots that have been applied: of all cuts, or `only` of one.
-    pub(super) async fn open_kept(&mut self, only: Option<u64>) {
+    pub(in super::super) async fn open_kept(&mut self, only: Option<u64>) {
         let applied = self.applied;
         let is_due = |kept: &mut KeptSlot| only.map_or(kept.slot <= applied, |cut| cut == kept.cut);
-        let due: Vec<_> = self.kept.extract_if(.., is_due).collect();
+        let due: Vec<_> = self.images.kept.extract_if(.., is_due).collect();
 
         for KeptSlot { cut, slot, count } in due {
             let opened = if slot != applied {
                 Err(format!("a peer's copy has replaced the state of {slot}"))
-            } else if let Some(objection) = self.inbox.shared.replay_objection() {
-                Err(objection.to_owned())
+            } else if let Some(refusal) = self.inbox.shared.visibility.refusal(Use::Snapshot) {
+                Err(refusal.to_string())
             } else {
                 self.open_views(count, Bytes::new()).await
             };

@@ -6,26 +6,26 @@ use paxos_core::ids::Slot;
 
 use super::Untyped;
 use crate::base::floor::next_slot_floor;
+use crate::equal_states::visibility::{Refusal, Use};
 use crate::runtime::mailbox::WorkerEvent;
 use crate::types::error::{StopReason, panic_message};
 
 impl Untyped {
     /// Skips the slots up to the floor, unless no snapshot may be made, and tells the driver.
-    pub(super) fn move_to_floor(&mut self) -> Result<(), StopReason> {
+    pub(in super::super) fn move_to_floor(&mut self) -> Result<(), StopReason> {
         // An interrupted attempt may have left the state at an earlier floor.
         let floor = next_slot_floor(self.applied.max(self.included), self.inbox.clock.wall());
         // Such a state would ignore the commands below that floor, so there is no way back.
         let may_stay = self.included <= self.applied;
-        let reached = if may_stay && self.inbox.shared.replay_objection().is_some() {
-            Err("its replay is in doubt")
-        } else if self.inbox.shared.is_incomplete() {
-            Err("its state is damaged")
-        } else {
-            match self.skip_to_floor(floor) {
+        // The record of a state machine may be of such a floor, which no replay reaches.
+        self.skip_machine_record();
+        let reached = match self.inbox.shared.visibility.refusal(Use::Snapshot) {
+            Some(refusal) if may_stay || refusal == Refusal::Incomplete => Err(refusal),
+            _ => match self.skip_to_floor(floor) {
                 Ok(()) => Ok(floor),
-                Err(_) if self.inbox.shared.is_damaged() => Err("its state is damaged"),
+                Err(_) if self.inbox.shared.is_damaged() => Err(Refusal::Damaged),
                 Err(reason) => return Err(reason),
-            }
+            },
         };
 
         // The driver may have stopped already.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use paxos_core::ids::Slot;
 
-use super::inbox::Work;
-use super::rare::Rare;
-use super::{Applier, Untyped};
-use crate::runtime::shared::Shared;
+use super::super::inbox::Work;
+use super::super::rare::Rare;
+use super::super::{Applier, Untyped};
+use crate::base::problem::Problems;
 use crate::types::error::StopReason;
 use crate::types::machine::StateMachine;
 use crate::types::machine::any::AnyMachine;
@@ -36,12 +36,15 @@ pub(crate) trait Reopen<M>: Send + Sync {
     /// Drops a machine, deletes the damaged files, and opens another in their place.
     async fn reopen(&self, damaged: M) -> io::Result<M>;
 
-    async fn finish(&self, stand_in: M, node: &Shared);
+    async fn finish(&self, stand_in: M, problems: &Problems);
 }
 
 impl Untyped {
     /// Ignores the failure of a sync that has met damage, because the next machine gets a copy.
-    pub(super) async fn after_failed_sync(&mut self, reason: StopReason) -> Result<(), StopReason> {
+    pub(in super::super) async fn after_failed_sync(
+        &mut self,
+        reason: StopReason,
+    ) -> Result<(), StopReason> {
         if let StopReason::SyncState { error, .. } = &reason
             && let Some(reporting) = self.machine.report_damage(Arc::clone(error))
         {
@@ -53,13 +56,17 @@ impl Untyped {
 
 impl<M: StateMachine> Applier<M> {
     pub(crate) fn reopen_with(&mut self, reopen: Arc<dyn Reopen<M>>) {
-        self.inbox.shared.set_damaged(reopen.is_needed());
+        let is_damaged = reopen.is_needed();
+        self.inbox.shared.visibility.change(|facts| facts.is_damaged = is_damaged);
         self.machine.reopen = Some(reopen);
     }
 
     /// Ignores the failure of a batch if the state machine has reported damage. The copy will include
     /// its slot.
-    pub(super) fn unless_damaged(&self, outcome: Result<(), StopReason>) -> Result<(), StopReason> {
+    pub(in super::super) fn unless_damaged(
+        &self,
+        outcome: Result<(), StopReason>,
+    ) -> Result<(), StopReason> {
         match outcome {
             Err(StopReason::Apply { .. }) if self.inbox.shared.is_damaged() => Ok(()),
             outcome => outcome,
@@ -67,7 +74,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Returns when the state is empty and incomplete, or the node has stopped.
-    pub(super) async fn replace_machine(&mut self) -> Result<(), StopReason> {
+    pub(in super::super) async fn replace_machine(&mut self) -> Result<(), StopReason> {
         let reopen =
             self.machine.reopen.clone().expect("only a state in a managed directory is damaged");
         while !self.inbox.ended {
@@ -100,8 +107,8 @@ impl<M: StateMachine> Applier<M> {
             shared.set_migrations(tables.migration_access());
         }
         shared.set_incomplete(true);
-        shared.set_damaged(false);
-        reopen.finish(stand_in, shared).await;
+        shared.visibility.change(|facts| facts.is_damaged = false);
+        reopen.finish(stand_in, &shared.problems).await;
         Ok(())
     }
 

@@ -3,13 +3,12 @@
 use crate::source::{all, assert_none, read};
 
 /// Functions that use the test harness only as an entry point.
-const NOT_TESTS: [&str; 6] = [
+const NOT_TESTS: [&str; 5] = [
     "node_process",
     "write_app_fixture",
     "write_fixture",
     "write_groups_fixture",
     "write_hosts_fixture",
-    "write_listing",
 ];
 
 /// Returns whether `./gate full` has a part of this name, which runs the tests with this mark.

@@ -15,7 +15,7 @@ mod feed_position;
 mod incomplete;
 pub(crate) mod machine_checks;
 mod raise;
-mod retry;
+pub(crate) mod retry;
 pub(crate) mod setup;
 
 use core::fmt;

@@ -1,6 +1,22 @@
-//! Decides whether a local client retries a command.
+//! Decides what a rejection means for a command (rule S7), and whether a local client retries it.
 
 use crate::types::error::{ClientError, Rejection, Uncertainty};
+
+/// Returns a command's error if its last attempt was rejected. `earlier` is the reason why the
+/// outcome of an earlier attempt is unknown, if it is.
+///
+/// A rejection speaks only for its own attempt. A caller that is told "rejected" may send the
+/// command again as a new one, and it would then be applied twice.
+pub(crate) fn after_rejection(rejection: Rejection, earlier: Option<Uncertainty>) -> ClientError {
+    match earlier {
+        None => ClientError::Rejected(rejection),
+        // Only the session could have told whether the earlier attempt was applied.
+        Some(_) if rejection == Rejection::SessionUnknown => {
+            ClientError::Unknown(Uncertainty::SessionLost)
+        }
+        Some(reason) => ClientError::Unknown(reason),
+    }
+}
 
 /// Whether an earlier attempt may have applied the command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -37,15 +53,12 @@ impl Attempt {
             (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => {
                 Next::RetryInNewSession
             }
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
-                Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
-            }
             // This attempt was not applied, but an earlier one may have been.
             (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(reason)) => {
                 Next::Retry(reason)
             }
-            (Err(ClientError::Rejected(_)), Self::After(reason)) => {
-                Next::Done(Err(ClientError::Unknown(reason)))
+            (Err(ClientError::Rejected(rejection)), Self::After(reason)) => {
+                Next::Done(Err(after_rejection(rejection, Some(reason))))
             }
             (outcome, _) => Next::Done(outcome),
         }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use paxos_core::ids::{GroupId, SessionTtl};
 
+use crate::low_level::node::retry::after_rejection;
 use crate::low_level::remote::after;
 use crate::low_level::remote::client::call::{Call, CallKind, note_sent};
 use crate::low_level::remote::client::numbered::Numbered;
@@ -399,8 +400,7 @@ impl Calls {
         if bytes > frame_max {
             let too_large = Rejection::TooLarge { bytes, bytes_max: frame_max };
             // A node with a higher limit may already have proposed it.
-            let error =
-                call.uncertainty.map_or(ClientError::Rejected(too_large), ClientError::Unknown);
+            let error = after_rejection(too_large, call.uncertainty);
             return self.finish(call, Err(error));
         }
 
@@ -599,10 +599,7 @@ impl Calls {
     /// Fails calls, as unknown if an earlier attempt may have been proposed.
     fn reject(&mut self, calls: VecDeque<Call>, why: &Rejection) {
         for call in calls {
-            let error = match call.uncertainty {
-                Some(uncertainty) => ClientError::Unknown(uncertainty),
-                None => ClientError::Rejected(why.clone()),
-            };
+            let error = after_rejection(why.clone(), call.uncertainty);
             self.finish(call, Err(error));
         }
     }
@@ -668,67 +665,54 @@ impl Calls {
 
     /// Handles the answer to a command in a session, or to a request to close one.
     fn on_session_answer(&mut self, mut call: Call, outcome: Outcome, now: Instant) {
-        match (&outcome, call.uncertainty) {
-            (
-                Ok(_)
-                | Err(
-                    ClientError::ReplyNotKept { .. }
-                    | ClientError::PartlyApplied { .. }
-                    | ClientError::Unknown(Uncertainty::SessionLost),
-                ),
-                _,
+        let (error, may_retry) = match outcome {
+            Ok(_)
+            | Err(
+                ClientError::ReplyNotKept { .. }
+                | ClientError::PartlyApplied { .. }
+                | ClientError::Unknown(Uncertainty::SessionLost),
             ) => return self.finish(call, outcome),
-            (Err(ClientError::Unknown(why)), _) => {
-                call.uncertainty = Some(*why);
+            Err(ClientError::Unknown(why)) => {
+                call.uncertainty = Some(why);
                 if matches!(why, Uncertainty::Timeout | Uncertainty::Stopped) {
                     self.leave(now);
                 }
+                (ClientError::Unknown(why), true)
             }
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), uncertainty) => {
-                if let Some(number) = call.number.take() {
-                    self.session.lost(number);
-                }
+            Err(ClientError::Rejected(why)) => {
+                let may_retry = self.prepare_retry(&mut call, &why, now);
+                (after_rejection(why, call.uncertainty), may_retry)
+            }
+        };
 
-                if uncertainty.is_some() {
-                    let lost = ClientError::Unknown(Uncertainty::SessionLost);
-                    return self.finish(call, Err(lost));
-                }
-
-                // Only the client's own session is replaced automatically.
-                if !call.is_exactly_once() {
-                    return self.finish(call, outcome);
-                }
-                call.progress.refused(Rejection::SessionUnknown);
-            }
-            (Err(ClientError::Rejected(why)), None) => {
-                if !matches!(why, Rejection::NoLeader | Rejection::Stopped) {
-                    return self.finish(call, outcome);
-                }
-                call.progress.refused(why.clone());
-                self.leave(now);
-            }
-            // This attempt had no effect, but an earlier one may have.
-            (Err(ClientError::Rejected(Rejection::Superseded)), Some(_)) => {}
-            (Err(ClientError::Rejected(why)), Some(uncertainty)) => {
-                let transient = [
-                    Rejection::NoLeader,
-                    Rejection::Stopped,
-                    Rejection::Busy,
-                    Rejection::StorageFull,
-                ];
-                if !transient.contains(why) {
-                    return self.finish(call, Err(ClientError::Unknown(uncertainty)));
-                }
-                self.leave(now);
-            }
-        }
-
-        if call.is_over(now) {
-            let outcome = call
-                .uncertainty
-                .map_or(outcome, |uncertainty| Err(ClientError::Unknown(uncertainty)));
-            return self.finish(call, outcome);
+        if !may_retry || call.is_over(now) {
+            return self.finish(call, Err(error));
         }
         self.requeue(call);
+    }
+
+    /// Changes the session or the node if a rejection asks for that. Returns whether to retry.
+    fn prepare_retry(&mut self, call: &mut Call, why: &Rejection, now: Instant) -> bool {
+        // Only an answer can settle an earlier attempt, so such a call outlasts more rejections.
+        let is_in_doubt = call.uncertainty.is_some();
+        let may_retry = if *why == Rejection::SessionUnknown {
+            if let Some(number) = call.number.take() {
+                self.session.lost(number);
+            }
+            // Only the client's own session is replaced automatically.
+            !is_in_doubt && call.is_exactly_once()
+        } else if matches!(why, Rejection::NoLeader | Rejection::Stopped)
+            || (is_in_doubt && matches!(why, Rejection::Busy | Rejection::StorageFull))
+        {
+            self.leave(now);
+            true
+        } else {
+            is_in_doubt && *why == Rejection::Superseded
+        };
+
+        if may_retry && !is_in_doubt {
+            call.progress.refused(why.clone());
+        }
+        may_retry
     }
 }

@@ -26,6 +26,7 @@ use tokio::time::timeout_at;
 use self::tracking::Tracking;
 pub(crate) use self::tracking::Versioned;
 use crate::base::home::HomeRuntime;
+use crate::low_level::node::retry::after_rejection;
 use crate::low_level::remote::after;
 use crate::low_level::remote::client::call::CallKind;
 use crate::low_level::remote::client::calls::Timeouts;
@@ -309,26 +310,23 @@ impl RoutedChannel {
             let patience = can_move.then(|| self.attempt_limit().min(left));
             let outcome = self.attempt(operation.clone(), left, patience, timeline).await;
 
-            let (error, may_retry) = match (outcome, uncertainty) {
-                (Err(ClientError::Unknown(_)), _) if operation.is_read() => {
+            let (error, may_retry) = match outcome {
+                Err(ClientError::Unknown(_)) if operation.is_read() => {
                     (ClientError::Rejected(Rejection::TimedOut), true)
                 }
-                (Err(ClientError::Unknown(why)), _) => {
+                Err(ClientError::Unknown(why)) => {
                     uncertainty = Some(why);
                     (ClientError::Unknown(why), is_repeatable && why != Uncertainty::SessionLost)
                 }
-                (Err(ClientError::Rejected(Rejection::SessionUnknown)), Some(_)) => {
-                    (ClientError::Unknown(Uncertainty::SessionLost), false)
+                Err(ClientError::Rejected(rejection)) => {
+                    // Only an answer can settle an earlier attempt, so try harder to get one.
+                    let may_retry = match uncertainty {
+                        Some(_) => rejection.is_retryable(),
+                        None => is_transient(&rejection),
+                    };
+                    (after_rejection(rejection, uncertainty), may_retry)
                 }
-                // This attempt had no effect, but an earlier one may have.
-                (Err(ClientError::Rejected(rejection)), Some(why)) => {
-                    (ClientError::Unknown(why), rejection.is_retryable())
-                }
-                (Err(ClientError::Rejected(rejection)), None) => {
-                    let may_retry = is_transient(&rejection);
-                    (ClientError::Rejected(rejection), may_retry)
-                }
-                (outcome, _) => return outcome,
+                outcome => return outcome,
             };
             if !may_retry || time::now() + backoff.pause() >= deadline {
                 return Err(error);

@@ -7,9 +7,8 @@
 //! - A line's only newline is its last byte.
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::operations::admin::alarm::AlarmReport;
 use crate::operations::admin::backups::{
@@ -31,6 +30,7 @@ use crate::operations::admin::report::{
 use crate::types::machine::migrations::TrialReport;
 
 /// The version of the admin protocol.
+#[doc(hidden)]
 pub const VERSION: u32 = 1;
 
 /// A request to the admin endpoint.
@@ -125,118 +125,69 @@ pub enum Request {
     ExportCurrent,
 }
 
-/// A parser for one verb's arguments.
-type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
+/// The verbs that this release knows, as the answer to an unknown one lists them.
+const VERBS: &str = "status, members, health, survey, metrics, watch, transfer, snapshot, trim, \
+    clear-alarm, keep-state, allow-copy, export, export-stream, export-as-is, export-current, \
+    backup, recover-groups, supersede, change, raise, try-migrations, groups, decommission, \
+    drain, undrain, retire";
 
-const VERBS: [(&str, ParseArguments); 27] = [
-    ("status", |rest| no_arguments(rest, Request::Status)),
-    ("members", |rest| no_arguments(rest, Request::Members)),
-    ("health", |rest| no_arguments(rest, Request::Health)),
-    ("survey", |rest| no_arguments(rest, Request::Survey)),
-    ("metrics", |rest| no_arguments(rest, Request::Metrics)),
-    ("watch", |rest| no_arguments(rest, Request::Watch)),
-    ("transfer", |rest| {
-        let TransferArguments { to } = arguments(rest)?;
-        Ok(Request::Transfer { to })
-    }),
-    ("snapshot", |rest| no_arguments(rest, Request::Snapshot)),
-    ("trim", |rest| {
-        let TrimArguments { through } = arguments(rest)?;
-        Ok(Request::Trim { through })
-    }),
-    ("clear-alarm", |rest| no_arguments(rest, Request::ClearAlarm)),
-    ("keep-state", |rest| no_arguments(rest, Request::KeepState)),
-    ("allow-copy", |rest| no_arguments(rest, Request::AllowCopy)),
-    ("export", |rest| {
-        let ExportArguments { file } = arguments(rest)?;
-        Ok(Request::Export { file })
-    }),
-    ("export-stream", |rest| no_arguments(rest, Request::ExportStream)),
-    ("export-as-is", |rest| no_arguments(rest, Request::ExportAsIs)),
-    ("export-current", |rest| no_arguments(rest, Request::ExportCurrent)),
-    ("backup", |rest| {
-        let BackupArguments { url } = arguments(rest)?;
-        Ok(Request::Backup { url })
-    }),
-    ("recover-groups", |rest| arguments(rest).map(Request::RecoverGroups)),
-    ("supersede", |rest| {
-        let SupersedeArguments { clusters } = arguments(rest)?;
-        Ok(Request::Supersede { clusters })
-    }),
-    ("change", |rest| arguments(rest).map(Request::Change)),
-    ("raise", |rest| {
-        let RaiseArguments { level } = arguments(rest)?;
-        Ok(Request::Raise { level })
-    }),
-    ("try-migrations", |rest| no_arguments(rest, Request::TryMigrations)),
-    ("groups", |rest| no_arguments(rest, Request::Groups)),
-    ("decommission", |rest| {
-        let DecommissionArguments { hosts, step } = arguments(rest)?;
-        Ok(Request::Decommission { hosts, step })
-    }),
-    ("drain", |rest| no_arguments(rest, Request::Drain)),
-    ("undrain", |rest| no_arguments(rest, Request::Undrain)),
-    ("retire", |rest| no_arguments(rest, Request::Retire)),
-];
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NoArguments {}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SupersedeArguments {
-    #[serde(with = "plain")]
-    clusters: Vec<ClusterId>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DecommissionArguments {
-    #[serde(with = "plain")]
-    hosts: Vec<ReplicaId>,
-    step: DecommissionStep,
-}
-
+/// Converts a [`Request`] to and from `{VERB: ARGUMENTS}`.
+///
+/// A verb without arguments has braces, because `deny_unknown_fields` does not cover unit variants.
+/// With `tag = "verb"`, serde would buffer the arguments, and then accept a number for the name of
+/// a variant in them: `"what": 3` would remove a member.
 #[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-struct TransferArguments {
-    #[serde(default, with = "plain")]
-    to: Option<ReplicaId>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TrimArguments {
-    #[serde(default, with = "plain")]
-    through: Option<Slot>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ExportArguments {
-    file: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BackupArguments {
-    url: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RaiseArguments {
-    level: u32,
-}
-
-fn arguments<T: DeserializeOwned>(rest: Value) -> Result<T, serde_json::Error> {
-    serde_json::from_value(rest)
-}
-
-fn no_arguments(rest: Value, request: Request) -> Result<Request, serde_json::Error> {
-    let NoArguments {} = arguments(rest)?;
-    Ok(request)
+#[serde(remote = "Request", rename_all = "kebab-case", deny_unknown_fields)]
+enum RequestCodec {
+    Status {},
+    Members {},
+    Health {},
+    Metrics {},
+    Watch {},
+    Transfer {
+        #[serde(default, with = "plain", skip_serializing_if = "Option::is_none")]
+        to: Option<ReplicaId>,
+    },
+    Snapshot {},
+    Trim {
+        #[serde(default, with = "plain", skip_serializing_if = "Option::is_none")]
+        through: Option<Slot>,
+    },
+    ClearAlarm {},
+    KeepState {},
+    AllowCopy {},
+    Export {
+        file: String,
+    },
+    Change(ChangeRequest),
+    Raise {
+        level: u32,
+    },
+    Groups {},
+    Drain {},
+    Undrain {},
+    Retire {},
+    Backup {
+        url: Option<String>,
+    },
+    RecoverGroups(RecoveryRequest),
+    Supersede {
+        #[serde(with = "plain")]
+        clusters: Vec<ClusterId>,
+    },
+    Decommission {
+        #[serde(with = "plain")]
+        hosts: Vec<ReplicaId>,
+        step: DecommissionStep,
+    },
+    ExportStream {},
+    Survey {},
+    TryMigrations {},
+    ExportAsIs {},
+    ExportCurrent {},
+    /// No verb, but the field `group` beside any verb's arguments.
+    #[serde(skip)]
+    InGroup {},
 }
 
 impl Request {
@@ -250,66 +201,14 @@ impl Request {
     }
 
     fn add_arguments(&self, line: &mut Map<String, Value>) {
-        match self {
-            Self::InGroup { group, request } => {
-                line.insert("group".to_owned(), group.number().into());
-                request.add_arguments(line);
-            }
-            Self::Decommission { hosts, step } => {
-                line.insert("hosts".to_owned(), hosts.iter().map(|host| host.number()).collect());
-                line.insert("step".to_owned(), serde_json::json!(step));
-            }
-            Self::Transfer { to: Some(to) } => {
-                line.insert("to".to_owned(), to.number().into());
-            }
-            Self::Trim { through: Some(through) } => {
-                line.insert("through".to_owned(), through.number().into());
-            }
-            Self::Export { file } => {
-                line.insert("file".to_owned(), file.as_str().into());
-            }
-            Self::Backup { url } => {
-                line.insert("url".to_owned(), url.clone().into());
-            }
-            Self::Supersede { clusters } => {
-                line.insert(
-                    "clusters".to_owned(),
-                    clusters.iter().map(ToString::to_string).collect(),
-                );
-            }
-            Self::RecoverGroups(request) => {
-                let request = serde_json::to_value(request).expect("a request always serializes");
-                line.extend(request.as_object().cloned().unwrap_or_default());
-            }
-            Self::Change(change) => {
-                let change = serde_json::to_value(change);
-                let change = change.expect("a change always serializes");
-                line.extend(change.as_object().cloned().unwrap_or_default());
-            }
-            Self::Raise { level } => {
-                line.insert("level".to_owned(), (*level).into());
-            }
-            Self::Transfer { to: None }
-            | Self::Trim { through: None }
-            | Self::Status
-            | Self::Members
-            | Self::Health
-            | Self::Survey
-            | Self::Metrics
-            | Self::Watch
-            | Self::Snapshot
-            | Self::ClearAlarm
-            | Self::KeepState
-            | Self::AllowCopy
-            | Self::TryMigrations
-            | Self::ExportStream
-            | Self::ExportAsIs
-            | Self::ExportCurrent
-            | Self::Groups
-            | Self::Drain
-            | Self::Undrain
-            | Self::Retire => {}
+        if let Self::InGroup { group, request } = self {
+            line.insert("group".to_owned(), group.number().into());
+            return request.add_arguments(line);
         }
+
+        let tagged = RequestCodec::serialize(self, serde_json::value::Serializer);
+        let tagged = tagged.expect("a request always serializes");
+        line.extend(tagged[self.verb()].as_object().cloned().unwrap_or_default());
     }
 
     /// Returns the request's `verb` field.
@@ -376,18 +275,18 @@ impl Request {
         let Some(Value::String(verb)) = fields.remove("verb") else {
             return Err(malformed(format!("missing string `verb`; {example}")));
         };
-        let Some((_, parse)) = VERBS.iter().find(|(name, _)| *name == verb) else {
-            let known = VERBS.map(|(name, _)| name).join(", ");
+        if !VERBS.split(", ").any(|known| known == verb) {
             let reason = format!(
-                "unknown verb {verb:?}; this node (release {}) supports {known}",
+                "unknown verb {verb:?}; this node (release {}) supports {VERBS}",
                 env!("CARGO_PKG_VERSION")
             );
             return Err(Fault { code: FaultCode::UnknownVerb, reason });
-        };
+        }
 
-        let invalid = |error| malformed(format!("{verb}: {error}"));
-        let group = fields.remove("group").map(arguments).transpose().map_err(invalid)?;
-        let request = parse(Value::Object(fields)).map_err(invalid)?;
+        let invalid = |error: serde_json::Error| malformed(format!("{verb}: {error}"));
+        let group = fields.remove("group").map(u64::deserialize).transpose().map_err(invalid)?;
+        let tagged = json!({ verb.as_str(): fields });
+        let request = RequestCodec::deserialize(tagged).map_err(invalid)?;
         Ok(match group.map(GroupId::new) {
             Some(group) => Self::InGroup { group, request: Box::new(request) },
             None => request,
@@ -509,6 +408,7 @@ struct Line {
 /// An error parsing an [`Answer`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum AnswerError {
     /// The line is not an answer that this release can read.
     #[error("cannot parse the answer: {0}")]
@@ -606,8 +506,28 @@ mod tests {
             assert_eq!(Request::from_line(line.as_bytes()), Ok(request), "{line}");
         }
 
-        for (verb, _) in VERBS {
+        for verb in VERBS.split(", ") {
             assert!(all().iter().any(|request| request.verb() == verb), "{verb}");
+        }
+    }
+
+    #[test]
+    fn lines_are_those_of_the_last_release() {
+        let trim = Box::new(Request::Trim { through: Some(Slot::new(5)) });
+        for (request, fields) in [
+            (Request::ExportAsIs, json!({"verb": "export-as-is"})),
+            (Request::Transfer { to: None }, json!({"verb": "transfer"})),
+            (Request::Trim { through: None }, json!({"verb": "trim"})),
+            (Request::Backup { url: None }, json!({"verb": "backup", "url": null})),
+            (
+                Request::InGroup { group: GroupId::new(7), request: trim },
+                json!({"verb": "trim", "group": 7, "through": 5}),
+            ),
+        ] {
+            let mut expected = fields;
+            expected["v"] = VERSION.into();
+            let line: Value = serde_json::from_str(&request.to_line()).expect("a line is JSON");
+            assert_eq!(line, expected);
         }
     }
 
@@ -636,6 +556,7 @@ mod tests {
                 FaultCode::Malformed,
                 "unknown field",
             ),
+            ("{\"v\":1,\"verb\":\"change\",\"what\":3,\"id\":3}", FaultCode::Malformed, "change: "),
             ("{\"v\":1,\"verb\":\"transfer\",\"to\":70000}", FaultCode::Malformed, "70000"),
             ("{\"v\":1,\"verb\":\"transfer\",\"to\":\"2\"}", FaultCode::Malformed, "transfer: "),
             (

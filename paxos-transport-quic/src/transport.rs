@@ -406,8 +406,8 @@ impl QuicHandle {
         }
     }
 
-    /// Moves the link to `member` to one of the port's own paths, with no loss of frames. A member
-    /// of release 0.1.7 or earlier would take that for a new link. One call at a time per member.
+    /// Moves the link to `member` to one of the port's own paths, with no loss of frames. One call
+    /// at a time per member.
     #[doc(hidden)]
     pub async fn move_link(&self, member: ReplicaId) -> Result<(), String> {
         let Some(peer) = self.shared.peer(member) else { return Ok(()) };

@@ -78,7 +78,7 @@ pub(super) fn select<'a, 'b, T>(
     bytes: &'b [u8],
 ) -> Result<(&'a T, &'b [u8]), Unmatched> {
     let (Item(value), Item(name)) = Item::split_first(bytes);
-    // A client of release 0.1.5 or earlier sends not even null.
+    // The format lets a client leave the name out (docs/formats/app.md).
     let sent: Option<String> =
         if name.is_empty() { None } else { cbor::decode(name, DEFAULT_NESTING_MAX)? };
 

@@ -15,7 +15,7 @@ use paxos_core::quorum::VoterSet;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Link {
     pub(crate) to: ReplicaId,
-    /// A new link has none yet, nor has one to an earlier release.
+    /// A new link has none yet.
     pub(crate) round_trip: Option<LinkTime>,
 }
 

@@ -71,6 +71,7 @@ type Dialled = Result<(ConnectionHandle, Box<dyn ClientLink>), Close>;
 /// Pass it to [`crate::QuicOptions::control`] to run a transport on the same sockets. They then
 /// close with the transport.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct ControlEndpoint(Arc<Shared>);
 
 struct Shared {
@@ -102,10 +103,12 @@ pub(crate) struct Admission {
 
 /// The streams that other processes open to a [`ControlEndpoint`].
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct ControlListener(mpsc::Receiver<ControlStream>);
 
 /// An accepted control connection.
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ControlStream {
     /// The connection's only stream. Dropping it closes the connection.
     pub link: Box<dyn ClientLink>,
@@ -116,6 +119,7 @@ pub struct ControlStream {
 /// The secret that another node was started with, from [`ControlEndpoint::secret_in_use`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct SecretInUse {
     /// The key that the node proved.
     pub key: KeyPin,
@@ -126,6 +130,7 @@ pub struct SecretInUse {
 /// A control connection could not be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{}", .0.text)]
+#[doc(hidden)]
 pub struct DialError(Close);
 
 impl DialError {
@@ -325,21 +330,6 @@ impl ControlEndpoint {
     }
 
     async fn dial(
-        &self,
-        credentials: &ClusterCredentials,
-        address: &str,
-        only: Option<&[LinkPath]>,
-    ) -> Dialled {
-        match (self.dial_as(credentials, address, only).await, credentials.accepted_previous()) {
-            // An older release looks only at the first certificate.
-            (Err(close), Some(previous)) if close.by_peer && close.is_refusal() => {
-                self.dial_as(previous, address, only).await.map_err(|_| close)
-            }
-            (dialled, _) => dialled,
-        }
-    }
-
-    async fn dial_as(
         &self,
         credentials: &ClusterCredentials,
         address: &str,

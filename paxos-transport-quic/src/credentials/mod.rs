@@ -19,6 +19,7 @@ use crate::{authority, pem_text};
 /// Proof that a process belongs to a cluster, and the means to check the proofs of others. Cheap to
 /// clone.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct ClusterCredentials {
     identity: Identity,
     accepted: watch::Sender<Accepted>,
@@ -71,7 +72,7 @@ impl ClusterCredentials {
         let root = |index: usize| {
             authority::roots_of(certificates.get(index).cloned().into_iter().collect())
         };
-        // An older release derived no authority for clients.
+        // Certificates that release 0.1.2 has stored have no authority for clients.
         let policy = Policy::Secret { nodes: root(0)?, clients: root(2)? };
 
         let identity = key.clone().with_certificates(pem)?;
@@ -191,7 +192,7 @@ impl ClusterCredentials {
     }
 
     /// Returns the credentials under the previous secret, while that is accepted.
-    pub(crate) fn accepted_previous(&self) -> Option<&Self> {
+    fn accepted_previous(&self) -> Option<&Self> {
         self.previous.as_deref().filter(|_| self.accepted.borrow().includes_previous)
     }
 
@@ -227,6 +228,7 @@ impl ClusterCredentials {
 /// The reason why credentials do not allow a process to act as a node.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
+#[doc(hidden)]
 pub struct NotANode(pub(crate) String);
 
 fn own_chain<'a>(certificates: &'a [CertificateDer<'static>]) -> Chain<'a> {

@@ -81,7 +81,6 @@ async fn plain_socket_carries_streams_without_probing_the_mtu() {
     assert_eq!(stats.udp_tx.ios, stats.udp_tx.datagrams, "each call sends one datagram");
 }
 
-/// Release 0.1.8 has quinn's default limit.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn datagrams_grow_to_the_limit_of_the_peer() {

@@ -17,10 +17,11 @@ use crate::vitals::Vitals;
 /// The most shards in one load report, which keeps it within gossip's limit.
 const REPORTED_MAX: usize = 2000;
 
-/// Follows vitals whose problems quote no data. Release 0.1.8 sends every cause.
+/// Follows vitals whose problems quote no data. Without it a host withholds their causes, because
+/// anyone may read its page.
 const WITHOUT_DATA: u8 = 1;
 
-/// A host's load report. Its [`Vitals`] follow it, where release 0.1.2 ignores them.
+/// A host's load report. Its [`Vitals`] follow it.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Load {
     clock_fault: Option<String>,
@@ -150,27 +151,23 @@ impl Overview {
             .map(|host| postcard::from_bytes(&host.load).unwrap_or_default())
             .collect();
 
-        let mut leaders = BTreeMap::new();
-        for (host, load) in gossip.iter().zip(&loads).filter(|(host, _)| host.is_reachable) {
-            leaders
-                .extend(load.led.iter().map(|(group, usage)| (*group, (host.id.number(), *usage))));
-        }
+        let reachable = gossip.iter().zip(&loads).filter(|(host, _)| host.is_reachable);
+        let usages: BTreeMap<_, _> =
+            reachable.flat_map(|(_, load)| load.led.iter().copied()).collect();
 
         let shards = map.shards().map(|(group, span)| {
             let placement = service.placement(group);
-            let reported = leaders.get(&group);
             let is_up = |id: &_| gossip.iter().any(|host| host.id == *id && host.is_reachable);
             let leader = service.leader_of(group).filter(is_up).map(ReplicaId::number);
             ShardRow {
                 group: group.number(),
                 start: key::describe(&span.start),
                 end: span.end.as_deref().map(key::describe),
-                // Release 0.1.2 names its shards only in its load report.
-                leader: leader.or(reported.map(|(host, _)| *host)),
+                leader,
                 voters: placement.as_ref().map_or_default(|of| numbers(&of.voters)),
                 replicas: placement.as_ref().map_or(0, |of| of.replicas),
                 moving_to: placement.filter(|of| of.is_moving).map(|of| numbers(&of.target)),
-                usage: reported.map(|(_, usage)| *usage),
+                usage: usages.get(&group).copied(),
             }
         });
 

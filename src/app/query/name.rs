@@ -11,7 +11,7 @@ use serde::ser::{self, Impossible, Serialize, Serializer};
 pub(super) enum Name {
     /// A struct's, or that of an enum with `tag`.
     Struct(&'static str),
-    /// Any other. A client of an earlier release sends null in its place.
+    /// Any other. A client of release 0.1.9 sends null in its place.
     Other(&'static str),
 }
 

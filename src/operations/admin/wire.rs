@@ -120,8 +120,8 @@ pub enum Request {
     TryMigrations,
     /// Like [`Request::ExportStream`], for the replica's state as it is. It needs no quorum.
     ExportAsIs,
-    /// Like [`Request::ExportStream`]. A node of release 0.1.8, which would send its state as it is,
-    /// refuses this.
+    /// The same as [`Request::ExportStream`], under a verb that a node refuses if its release would
+    /// send a state that may lack acknowledged writes.
     ExportCurrent,
 }
 

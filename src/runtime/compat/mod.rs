@@ -81,7 +81,7 @@ impl Checker {
         Self { program, ..self }
     }
 
-    /// Returns the lineage as it is sent. The program follows it, where 0.1.5 ignores it.
+    /// Returns the lineage as it is sent, followed by the program.
     pub(crate) fn lineage_and_program(&self) -> Bytes {
         self.lineage()
             .into_iter()

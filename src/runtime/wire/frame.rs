@@ -94,7 +94,7 @@ pub(crate) enum HostFrame {
     },
     /// A step in comparing the committed histories.
     History { origin: Incarnation, frame: HistoryFrame },
-    /// The features and log level of the sender's release. An older release drops this frame.
+    /// The features and log level of the sender's release.
     Announce {
         origin: Incarnation,
         /// One bit per optional feature.

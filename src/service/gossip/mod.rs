@@ -214,11 +214,8 @@ async fn run_rounds(gossip: &Gossip, switch: &Switch, settings: &Settings) {
         };
         switch.set_learned_addresses(&view.membership, &learned);
 
-        // A node of an earlier release is connected without answering calls.
-        let connected = state.connected();
-        let is_reachable = |id: &ReplicaId| switch.is_reachable(*id) || connected.contains(id);
         let hosts = view.membership.members().map(|host| host.id);
-        let peers: Vec<_> = hosts.filter(|id| *id != own.id).filter(is_reachable).collect();
+        let peers: Vec<_> = hosts.filter(|id| *id != own.id && switch.is_reachable(*id)).collect();
         let hints = Some(&gossip.leader_hints).filter(|hints| hints.is_enabled());
         if let Some((hints, groups)) = hints.zip(state.groups.get()) {
             hints.update(groups, &view);

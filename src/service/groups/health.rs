@@ -228,8 +228,8 @@ impl Groups {
         {
             Ok(reply) if reply.len() == local.len() => reply,
             Err(CallError::Unreachable(_)) => return Vec::new(),
-            // The host is busy, or runs an earlier release. Its replicas count as intact, so that a
-            // release that breaks them here is not rolled out further.
+            // The host is busy, or is starting. Its replicas count as intact, so that a release
+            // that breaks them here is not rolled out further.
             Ok(_) | Err(_) => vec![Condition::Leaderless as u8; local.len()].into(),
         };
 

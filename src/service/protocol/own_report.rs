@@ -21,7 +21,8 @@ pub(crate) struct OwnReport {
     pub(crate) public_causes: Vec<bool>,
     pub(crate) troubled_groups: Vec<TroubledGroup>,
     pub(crate) backups: Option<BackupAge>,
-    /// Its finished periods, oldest first. Release 0.1.8 reads and sends this in place of `share`.
+    /// Its finished periods, oldest first. `share` has the same, but release 0.1.9 requires the field.
+    #[serde(default)]
     pub(crate) history: Vec<Activity>,
     pub(crate) share: Option<Share>,
     /// Whether the host counts toward a quorum.

@@ -15,7 +15,7 @@ use crate::service::protocol::own_report::{Insight, SeenEvent, Subject};
 
 /// The most elections that are kept, and the most changes of members.
 const EVENTS_MAX: usize = 5;
-/// A leader of an earlier release does not announce its shutdown. It is unreachable within this time
+/// A leader's announcement of its shutdown can be lost. It is then unreachable within this time
 /// after it has handed over.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(3);
 

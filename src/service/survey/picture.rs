@@ -18,7 +18,7 @@ const UNMEASURED: Duration = Duration::from_millis(700);
 pub(super) enum Route {
     /// A call to this host: the member itself, or a neighbour of both.
     Call(ReplicaId),
-    /// A new connection, for an earlier release or a member that no neighbour reaches.
+    /// A new connection, for a member whose links are unknown, or that no neighbour reaches.
     Dial,
 }
 

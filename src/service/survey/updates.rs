@@ -74,7 +74,7 @@ impl Surveyor {
             return None;
         }
 
-        // Release 0.1.8 ignores the update, and a neighbour does not pass it on.
+        // A neighbour passes the request on without the update, so the reply is a report.
         let report: OwnReport = decode(&reply).ok()?;
         self.keep_report(own, &report);
         let is_current = keeps_up(&report.node.health) && report.node.status.applied >= slot;

@@ -22,7 +22,7 @@ impl Record {
     pub(super) fn write(dir: &StateDir, schema: &Schema, facts: Facts) -> io::Result<Self> {
         let records = [
             (MIGRATION_NAMES, list_migrations(schema, facts)),
-            // Only release 0.1.4 reads these, after a rollback.
+            // This release does not read it, but it is part of the directory's format.
             (DROPPED_FIELDS, schema.droppable.join("\n")),
             (TABLE_NAMES, schema.table_names().join("\n")),
         ];

@@ -44,14 +44,11 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
     let report = ExportReport::of("real", backup.info(), Duration::ZERO);
     let head = Answer::Exporting(report.snapshot.unwrap()).to_line();
     let elsewhere = serde_json::json!({"v": 1, "backed_up": {"url": format!("file://{}", path("lost").display())}});
-    let unknown_verb = br#"{"v":1,"error":{"code":"unknown_verb","reason":"release 0.1.8"}}"#;
     serve(
         &path("mock.sock"),
         vec![
             [head.as_bytes(), &bytes].concat(),
             [head.as_bytes(), &bytes[..bytes.len() - 1]].concat(),
-            unknown_verb.to_vec(),
-            unknown_verb.to_vec(),
             elsewhere.to_string().into_bytes(),
         ],
     );
@@ -59,7 +56,6 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
     operator.prints("export mock.sock copy", "backup of cluster").await;
     assert_eq!(fs::read(path("copy")).unwrap(), bytes);
     operator.refuses("export mock.sock lost", "truncated").await;
-    operator.refuses("export mock.sock lost", "its release cannot tell").await;
     operator.refuses("backup mock.sock lost", "does not exist here").await;
 }
 

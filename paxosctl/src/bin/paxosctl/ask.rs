@@ -210,12 +210,12 @@ pub(crate) fn all(
 }
 
 /// Sends a request whose answer is followed by bytes, and returns both. The timeout applies to each
-/// read. Returns `None` if the node's release lacks the verb.
+/// read.
 pub(crate) fn open_stream(
     socket: &Path,
     request: &Request,
     timeout: Duration,
-) -> Result<Option<(Answer, BufReader<Stream>)>, RequestError> {
+) -> Result<(Answer, BufReader<Stream>), RequestError> {
     let mut stream = connect(socket).map_err(|error| connect_error(socket, &error))?;
     let silent = || RequestError::NoAnswer(format!("no answer from {} in time", socket.display()));
     stream.set_read_timeout(Some(timeout)).map_err(|_| silent())?;
@@ -226,9 +226,8 @@ pub(crate) fn open_stream(
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line).ok().filter(|count| *count > 0).ok_or_else(silent)?;
     match Answer::from_line(&line) {
-        Ok(Answer::Error(fault)) if fault.code == FaultCode::UnknownVerb => Ok(None),
         Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
-        Ok(answer) => Ok(Some((answer, input))),
+        Ok(answer) => Ok((answer, input)),
         Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
     }
 }

@@ -1,6 +1,6 @@
 //! `health --can-stop`: checks a node's verdict against the other members' own reports.
 //!
-//! A node learns only after `request_timeout` that its peers lag, and release 0.1.8 never does.
+//! A node learns only after `request_timeout` that its peers lag.
 
 use std::path::Path;
 use std::thread::sleep;

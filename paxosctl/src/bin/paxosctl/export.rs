@@ -6,10 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use paxos::core::port::StorageError;
-use paxos::operations::admin::{Answer, ClusterReport, ExportReport, OfflineExport, Request};
+use paxos::operations::admin::{Answer, ExportReport, OfflineExport, Request};
 use paxos::operations::backup::{self, BackupError};
 use paxos::storage::report::directory;
-use paxos::types::cluster::Slot;
 use serde_json::json;
 
 use crate::args::{OneNode, in_group};
@@ -22,9 +21,6 @@ use crate::snapshot;
 const TEMPORARY_PREFIX: &str = ".paxosctl-export-";
 /// The time without a write after which such a file is a leftover of an interrupted export.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
-/// How long to wait for a node that is behind, and the pause between the questions.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(target: &OneNode, file: &str, as_is: bool) -> Result<(), Failure> {
     if nodes::as_address(Path::new(&target.node)).is_some() {
@@ -98,64 +94,15 @@ fn export_running(
         return Err(failed(BackupError::Exists { path: path.to_owned() }));
     }
 
-    let open = |request: Request| {
-        ask::open_stream(socket, &in_group(target.group, request), target.timeout)
-    };
-    let mut opened = open(if as_is { Request::ExportAsIs } else { Request::ExportCurrent })?;
-    if opened.is_none() {
-        // A node of release 0.1.8 knows neither request, and sends its state as it is.
-        if !as_is {
-            wait_until_current(target, socket)?;
-        }
-        opened = open(Request::ExportStream)?;
-    }
-
-    let Some((Answer::Exporting(snapshot), input)) = opened else {
+    let request = if as_is { Request::ExportAsIs } else { Request::ExportCurrent };
+    let opened = ask::open_stream(socket, &in_group(target.group, request), target.timeout)?;
+    let (Answer::Exporting(snapshot), input) = opened else {
         return Err(ask::unexpected(socket).into());
     };
 
     let info = backup::receive(socket, input, path).map_err(failed)?;
     give_to_owner_of(socket, path);
     Ok(ExportReport::of(&file, &info, snapshot.took))
-}
-
-/// Waits until a node that makes no check of its own has the commits that the members report.
-fn wait_until_current(target: &OneNode, socket: &Path) -> Result<(), Failure> {
-    let unconfirmed = || {
-        let reason = "this replica may lack acknowledged writes, and its release cannot tell. Use \
-                      `paxosctl backup`, or take this state as it is, with `paxosctl export --as-is`";
-        Failure::Failed(reason.to_owned())
-    };
-    let Ok(Answer::Cluster(survey)) = ask::one(socket, Request::Survey, target.timeout) else {
-        return Err(unconfirmed());
-    };
-    // A survey has the positions of group 0 only.
-    let is_main = target.group.is_none_or(|group| group.number() == 0);
-    let needed = committed_by_quorum(&survey).filter(|_| is_main).ok_or_else(unconfirmed)?;
-
-    let began = Instant::now();
-    while began.elapsed() < CATCH_UP_TIMEOUT {
-        if let Answer::Status(status) = ask::one(socket, Request::Status, target.timeout)?
-            && status.committed >= needed
-        {
-            return Ok(());
-        }
-        std::thread::sleep(CATCH_UP_PAUSE);
-    }
-    Err(unconfirmed())
-}
-
-/// Returns the highest committed slot, if the leader and a majority that follows it have answered.
-fn committed_by_quorum(survey: &ClusterReport) -> Option<Slot> {
-    let reports = survey.members.iter().filter_map(|member| member.report.as_ref());
-    let statuses: Vec<_> = reports.map(|report| &report.status).collect();
-    let leader = statuses.iter().find(|status| status.leader == Some(status.replica))?;
-
-    let followers = statuses
-        .iter()
-        .filter(|status| status.leader == leader.leader && leader.voters.contains(&status.replica));
-    let has_majority = followers.count() * 2 > leader.voters.len();
-    statuses.iter().map(|status| status.committed).max().filter(|_| has_majority)
 }
 
 /// Fails if this process does not see what the node has written.

@@ -57,7 +57,7 @@ pub(crate) fn run(target: &ManyNodes, is_cluster: bool) -> Result<(), Failure> {
     }
 
     let answered = ask_all(target)?;
-    // A node of the low-level API or of an earlier release cannot ask the others.
+    // A node of the low-level API cannot ask the others.
     if let [NodeAnswer { socket, report: Ok(_) }] = &answered[..]
         && !target.json
         && target.group.is_none()

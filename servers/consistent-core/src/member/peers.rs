@@ -1,6 +1,6 @@
 //! Asks another member for what only it knows: a lease's timer, or how far it has caught up.
 //!
-//! Members of `serve` and of earlier releases do not answer, so every caller has a fallback.
+//! Members of `serve` do not answer, so every caller has a fallback.
 
 use std::sync::Arc;
 use std::time::Duration;

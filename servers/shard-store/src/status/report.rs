@@ -38,7 +38,7 @@ pub(super) struct Report {
     #[serde(flatten)]
     pub(super) overview: Overview,
     pub(super) merges: Vec<MergeRow>,
-    /// By host. Those that are unreachable or run release 0.1.2 have none.
+    /// By host. Those that are unreachable or have yet to report have none.
     pub(super) vitals: BTreeMap<u16, Vitals>,
     pub(super) level: u32,
     pub(super) skipped_seconds: u64,

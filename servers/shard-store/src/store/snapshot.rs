@@ -63,7 +63,7 @@ impl<E: Environment> Store<E> {
         Err(Setback::retry("the keys keep changing, and their shards answer too slowly"))
     }
 
-    /// Returns the answers to [`Query::Settled`]. A host of an earlier release gives none.
+    /// Returns the answers to [`Query::Settled`]. A group that fails to answer is left out.
     async fn settled(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Timestamp> {
         let asked = groups.iter().map(|&group| async move {
             let reply = self.0.env.query(group, &Query::Settled).await;

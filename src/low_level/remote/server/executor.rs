@@ -171,7 +171,7 @@ impl<M: StateMachine> NodeExecutor<M> {
         match *operation {
             Operation::Command(name, ref mut payload) => {
                 match self.propose(client, name, core::mem::take(payload), removes_defaults).await {
-                    // An older client would close the link at an error that it does not know.
+                    // A client that has not announced the feature may not know this error.
                     Err(ClientError::Rejected(Rejection::Unsupported(why)))
                         if !removes_defaults =>
                     {

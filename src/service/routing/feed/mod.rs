@@ -48,11 +48,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A stream ends after so many refusals in a row. A node that has just started refuses briefly too.
 const REFUSALS_MAX: u32 = 40;
 
-fn outdated() -> Rejection {
-    let reason = "the node runs release 0.1.8, which has no change feed; upgrade every node";
-    Rejection::GroupRefused(reason.to_owned())
-}
-
 /// Where a handle gets its pages.
 #[derive(Clone)]
 enum Source {
@@ -75,9 +70,6 @@ impl Source {
             };
 
             match fetched {
-                Err(StreamEnd::Rejected(Rejection::NotRouted)) => {
-                    Err(StreamEnd::Rejected(outdated()))
-                }
                 Err(StreamEnd::Rejected(Rejection::Stopped)) => Err(StreamEnd::Stopped),
                 fetched => fetched,
             }
@@ -260,8 +252,7 @@ impl<A: AppType> Group<A> {
         loop {
             let Versioned { original, included, version, value } =
                 self.target.query_versioned(None, read.with_slot()).await?;
-            let (changed, answer): (u64, Answer) =
-                value.decode().map_err(|_| ClientError::Rejected(outdated()))?;
+            let (changed, answer): (u64, Answer) = value.into_value()?;
 
             if let Some(revised) = read.revised::<Q>(&answer) {
                 read = revised;

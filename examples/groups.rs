@@ -45,16 +45,9 @@ impl App for Guests {
 
 #[tokio::main]
 #[allow(clippy::print_stdout, reason = "an example prints")]
-#[allow(clippy::disallowed_methods, reason = "an example is never simulated")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // The first run generates the hosts' secret, in a directory that only you can read.
-    if !std::fs::exists("groups-data/secret")? {
-        paxos::storage::private::create_dir("groups-data".as_ref())?;
-        std::fs::write("groups-data/secret", Secret::generate_text())?;
-    }
-
+    let secret = Secret::load_or_create("groups-data/secret")?;
     let peers = ["127.0.0.1:7311", "127.0.0.1:7312", "127.0.0.1:7313"];
-    let secret: Secret = std::fs::read_to_string("groups-data/secret")?.parse()?;
     let mut hosts = Vec::new();
     for (n, address) in peers.into_iter().enumerate() {
         // A real service runs one host per process, and can use `Settings::from_env()`.

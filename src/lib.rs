@@ -106,7 +106,9 @@ pub use crate::settings::{Secret, Settings};
 #[doc(inline)]
 pub use crate::tables::{TableApp, open_tables};
 #[doc(inline)]
-pub use crate::types::error::ClientError;
+pub use crate::types::cluster::{GroupId, ReplicaId, Slot};
+#[doc(inline)]
+pub use crate::types::error::{ClientError, Rejection};
 #[doc(inline)]
 pub use crate::types::machine::StateMachine;
 #[doc(inline)]
@@ -129,12 +131,12 @@ pub use crate::{
         Problems, Receiving, Role, Sending, Severity, SnapshotInfo, SnapshotStatus, Status,
     },
     types::cluster::{
-        Ballot, Change, ClusterId, Epoch, GroupId, Incarnation, KeyPin, Level, LogClock, Member,
-        Membership, ParseError, Priority, QuorumRule, ReplicaId, Slot, format_pin, parse_pin,
+        Ballot, Change, ClusterId, Epoch, Incarnation, KeyPin, Level, LogClock, Member, Membership,
+        ParseError, Priority, QuorumRule, format_pin, parse_pin,
     },
     types::codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard},
     types::error::{
-        Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, Rejection, StartError,
+        Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, StartError,
         StopReason, StorageError, StreamEnd, TokenError, TransferError, TrimLogError, Uncertainty,
     },
     types::machine::{

@@ -39,13 +39,17 @@ use crate::value::{Batch, Command, CommandKind, Level, Value};
 use membership::put_membership;
 
 /// The wire format version. A message with any other version is rejected.
+#[doc(hidden)]
 pub const VERSION: u16 = 7;
 /// Length of a message header.
+#[doc(hidden)]
 pub const HEADER_LEN: usize = 48;
 /// Length of a value header.
+#[doc(hidden)]
 pub const VALUE_HEADER_LEN: usize = 5;
 
 /// Maximum length of a promise entry, excluding its value's bytes.
+#[doc(hidden)]
 pub const PROMISE_ENTRY_LEN: usize = 24;
 
 /// Values of at least this length become separate chunks. Shorter values are copied.
@@ -338,6 +342,7 @@ const fn body_kind(body: &Body) -> u8 {
 }
 
 /// Returns the tag byte of a value, as used in messages and in the log.
+#[doc(hidden)]
 pub const fn value_kind(value: &Value) -> u8 {
     match value {
         Value::Noop => 0,
@@ -347,6 +352,7 @@ pub const fn value_kind(value: &Value) -> u8 {
 }
 
 /// Encodes a value without its kind and length, as the log stores it.
+#[doc(hidden)]
 pub fn encode_value(value: &Value) -> Bytes {
     match value {
         Value::Noop => Bytes::new(),
@@ -661,6 +667,7 @@ fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
 }
 
 /// Decodes a value from the outputs of [`value_kind`] and [`encode_value`].
+#[doc(hidden)]
 pub fn decode_value(kind: u8, bytes: Bytes) -> Result<Value, DecodeError> {
     match kind {
         0 if bytes.is_empty() => Ok(Value::Noop),

@@ -102,6 +102,7 @@ impl Default for Config {
 }
 
 /// The largest allowed `batch_bytes_max` and `page_bytes_max`.
+#[doc(hidden)]
 pub const PAGE_BYTES_LIMIT: usize = 7 << 20;
 
 /// Upper limit on the length of a message without its values, or of a forwarded batch's header.

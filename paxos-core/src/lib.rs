@@ -78,6 +78,7 @@
 mod acceptor;
 pub mod agreement;
 pub mod ballot;
+#[doc(hidden)]
 pub mod bootstrap;
 mod catchup;
 pub mod codec;
@@ -98,6 +99,7 @@ pub mod message;
 mod outbox;
 pub mod output;
 mod pacemaker;
+#[doc(hidden)]
 pub mod pacing;
 mod peer_map;
 pub mod port;
@@ -118,5 +120,6 @@ pub mod single;
 pub mod snapshot;
 mod stored;
 pub mod text;
+#[doc(hidden)]
 pub mod trace;
 pub mod value;

@@ -24,16 +24,22 @@ use crate::ids::{Epoch, ReplicaId};
 use crate::quorum::{Named, QuorumError, QuorumRule, QuorumSystem, VOTERS_MAX, VoterSet};
 
 /// The window, in slots, that [`Membership::majority`] and [`Membership::voters_only`] use.
+#[doc(hidden)]
 pub const WINDOW_DEFAULT: u32 = 256;
 /// The largest allowed window. It limits the undecided values that an acceptor keeps in memory.
+#[doc(hidden)]
 pub const WINDOW_MAX: u32 = 65_536;
 /// Maximum observers in a membership.
+#[doc(hidden)]
 pub const OBSERVERS_MAX: usize = 64;
 /// Maximum addresses, and maximum key pins, per member.
+#[doc(hidden)]
 pub const ADDRESSES_MAX: usize = 8;
 /// Maximum removed members that a membership remembers. Each takes about forty bytes.
+#[doc(hidden)]
 pub const FORMER_MAX: usize = 32;
 /// Maximum length of an address: twice what a DNS name and a port need.
+#[doc(hidden)]
 pub const ADDRESS_BYTES_MAX: usize = 512;
 
 /// SHA-256 of a replica's public key (its subject public key info). [`crate::text`] parses and

@@ -42,6 +42,7 @@ pub struct Message {
 
 /// The content of a message.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub enum Body {
     /// Phase 1a.
     Prepare(Prepare),
@@ -81,6 +82,7 @@ pub enum Body {
 ///
 /// The candidate repeats it with a higher `from` until the promise's pages cover every slot.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Prepare {
     /// The candidate's ballot.
     pub ballot: Ballot,
@@ -93,6 +95,7 @@ pub struct Prepare {
 /// Reports the sender's votes in the slots of `from..=through` above `committed`. A slot without an
 /// entry is empty. Slots up to `committed` are chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Promise {
     /// The ballot that is promised.
     pub ballot: Ballot,
@@ -108,6 +111,7 @@ pub struct Promise {
 
 /// One slot's entry in a promise.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct PromiseEntry {
     /// The slot.
     pub slot: Slot,
@@ -117,6 +121,7 @@ pub struct PromiseEntry {
 
 /// The state of a slot above an acceptor's committed prefix.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub enum SlotState {
     /// The acceptor's highest vote: this value at this ballot.
     Accepted(Ballot, Value),
@@ -139,6 +144,7 @@ impl SlotState {
 
 /// Phase 2a: the leader proposes values for consecutive slots and announces its committed prefix.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Accept {
     /// The leader's ballot.
     pub ballot: Ballot,
@@ -155,6 +161,7 @@ pub struct Accept {
 /// It goes to the ballot's leader, or from that leader to a follower
 /// ([`crate::replica::Replica::share_vote`]).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Accepted {
     /// The ballot.
     pub ballot: Ballot,
@@ -167,6 +174,7 @@ pub struct Accepted {
 /// The answer to a `Prepare`, `Accept` or `Confirm` below the promised ballot. Advisory: it affects
 /// election timing, never safety.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Reject {
     /// The ballot that was refused.
     pub refused: Ballot,
@@ -177,6 +185,7 @@ pub struct Reject {
 /// The leader's commit watermark. Every slot up to `committed` is chosen, and any value proposed in
 /// one of them under `ballot` is the chosen value.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Commit {
     /// The leader's ballot.
     pub ballot: Ballot,
@@ -197,6 +206,7 @@ pub enum Connectivity {
 
 /// Sent to every peer once per heartbeat interval.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Heartbeat {
     /// Counts the heartbeats of this incarnation, from 1.
     pub sequence: u64,
@@ -224,6 +234,7 @@ pub struct Heartbeat {
 
 /// Acknowledges the newest heartbeat received from a peer.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[doc(hidden)]
 pub struct Echo {
     /// The peer that sent the heartbeat.
     pub peer: ReplicaId,
@@ -235,6 +246,7 @@ pub struct Echo {
 
 /// Asks for the chosen values from `from` on, at most up to `through`.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Fetch {
     /// The first slot wanted.
     pub from: Slot,
@@ -245,6 +257,7 @@ pub struct Fetch {
 /// Chosen values of consecutive slots. Also sent unrequested to a leader that proposes in a slot
 /// the sender knows is chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Fetched {
     /// The slot of the first value.
     pub first: Slot,
@@ -260,6 +273,7 @@ pub struct Fetched {
 /// Either its incarnation does not succeed the one the sender knows, or its disk holds less than
 /// that incarnation reported (D7).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Refused {
     /// The refused incarnation.
     pub refused: Incarnation,
@@ -270,6 +284,7 @@ pub struct Refused {
 /// Asks a voter to confirm that it has promised no higher ballot. The leader uses this to establish
 /// a read index or renew its lease.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Confirm {
     /// The leader's ballot.
     pub ballot: Ballot,
@@ -279,6 +294,7 @@ pub struct Confirm {
 
 /// States that the sender had promised nothing above `ballot` when it answered.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Confirmed {
     /// The ballot.
     pub ballot: Ballot,
@@ -288,6 +304,7 @@ pub struct Confirmed {
 
 /// Transfers leadership: the receiver may campaign even though the leader is healthy.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Transfer {
     /// The leader's ballot.
     pub ballot: Ballot,
@@ -300,6 +317,7 @@ pub struct Transfer {
 /// Asks a voter for its highest accepted or committed slot, for a quorum read. Any replica may send
 /// it.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Survey {
     /// The round number, counted within the sender's incarnation.
     pub round: u64,
@@ -308,6 +326,7 @@ pub struct Survey {
 /// States that the sender had neither voted (durably or not) nor committed above `highest` when it
 /// answered.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Surveyed {
     /// The incarnation that asked. Round numbers restart in each incarnation.
     pub asker: Incarnation,
@@ -321,6 +340,7 @@ pub struct Surveyed {
 
 /// Tells the receiver that it is in no current membership and that its data is no longer needed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Removed {
     /// The epoch of the membership in effect, as far as the sender knows.
     pub epoch: Epoch,
@@ -333,6 +353,7 @@ mod sealed {
 }
 
 /// Messages that make no claim about the sender's disk and are sent immediately.
+#[doc(hidden)]
 pub trait SendNow: Into<Body> + sealed::Sealed {}
 
 /// Messages that are sent only after the writes they depend on are durable.
@@ -361,6 +382,7 @@ pub trait SendNow: Into<Body> + sealed::Sealed {}
 ///     leaves_at_once(accepted);
 /// }
 /// ```
+#[doc(hidden)]
 pub trait SendAfterDurable: Into<Body> + sealed::Sealed {}
 
 macro_rules! bodies {

@@ -375,6 +375,7 @@ pub trait SnapshotStore: Send {
 }
 
 /// The largest note that a node passes to [`SnapshotStore::save_note`].
+#[doc(hidden)]
 pub const NOTE_BYTES_MAX: usize = 4096;
 
 /// Writes a snapshot image. Dropping it unfinished creates no snapshot, but a partly received image

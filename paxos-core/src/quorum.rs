@@ -51,8 +51,10 @@ pub use error::{Phase, QuorumError};
 pub use rule::QuorumRule;
 
 /// Maximum voters in a membership.
+#[doc(hidden)]
 pub const VOTERS_MAX: usize = 31;
 /// Maximum explicit quorums of each kind. This is enough for any rule with up to nine voters.
+#[doc(hidden)]
 pub const QUORUM_SETS_MAX: usize = 128;
 
 /// A set of voters, identified by their index in the membership.

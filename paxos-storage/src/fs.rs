@@ -425,6 +425,7 @@ impl FileSystem for RealFs {
 ///
 /// Files need not be writable. The only change it makes is to create a missing lock file.
 #[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
 pub struct ReadOnlyFs;
 
 /// The result of every mutating call on [`ReadOnlyFs`].

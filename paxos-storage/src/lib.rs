@@ -34,6 +34,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
 
+#[doc(hidden)]
 pub mod atomic;
 #[cfg(feature = "ctl")]
 mod damage;
@@ -46,6 +47,7 @@ pub mod fs;
 #[doc(hidden)]
 pub mod fuzzing;
 mod index;
+#[doc(hidden)]
 pub mod inspect;
 mod layout;
 mod lifecycle;
@@ -60,6 +62,7 @@ pub mod private;
 mod repair;
 mod replay;
 #[cfg(feature = "ctl")]
+#[doc(hidden)]
 pub mod report;
 mod retired;
 mod returns;

@@ -5,6 +5,7 @@ use paxos_core::port::StorageError;
 use crate::snapshots::{SNAPSHOT_BLOCK_BYTES_MAX, SNAPSHOT_BLOCK_BYTES_MIN, block_bytes_fit};
 
 /// The smallest allowed segment size.
+#[doc(hidden)]
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
 /// The largest configurable segment size. A single larger write gets a larger segment.
@@ -14,6 +15,7 @@ const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 const REWRITE_BELOW_PERCENT_MAX: u8 = 90;
 
 /// The largest allowed number of spare segments.
+#[doc(hidden)]
 pub const SPARES_MAX: usize = 16;
 
 /// The disk settings of a [`crate::Wal`]. They may change between restarts.

@@ -20,11 +20,13 @@ use crate::layout::META;
 const ROOT: u32 = 0;
 
 /// Creates a file of mode 0600, open for reading and writing. Fails if the name is taken.
+#[doc(hidden)]
 pub fn create_file(path: &Path) -> io::Result<std::fs::File> {
     create_env_file(path)?.into_std()
 }
 
 /// Like [`create_file`], but also works on a simulated disk.
+#[doc(hidden)]
 pub fn create_env_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
     if let Err(error) = inherit_owner(path) {
@@ -47,6 +49,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 ///
 /// Does nothing to entries of other users, to symbolic links and to files with several hard links,
 /// or if the process may not change owners.
+#[doc(hidden)]
 pub fn inherit_owner(path: &Path) -> io::Result<()> {
     let parent = parent_of(path);
     let entry = fs::symlink_metadata(path)?;

@@ -38,10 +38,12 @@ pub use machine::Deletion;
 pub use process::ProcessFs;
 
 /// The size of an atomic write.
+#[doc(hidden)]
 pub const SECTOR_LEN: usize = 512;
 
 /// A kind of file system call, for fault injection and traces.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[doc(hidden)]
 pub enum SimOp {
     /// [`crate::fs::LogFile::read_at`].
     Read,

@@ -51,8 +51,10 @@ use writer::Writer;
 pub(crate) use inventory::{Inventory, read};
 
 /// The smallest block size of a snapshot image.
+#[doc(hidden)]
 pub const SNAPSHOT_BLOCK_BYTES_MIN: u32 = 512;
 /// The largest block size of a snapshot image.
+#[doc(hidden)]
 pub const SNAPSHOT_BLOCK_BYTES_MAX: u32 = 4 << 20;
 /// The directory of snapshots in a replica's directory.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";

@@ -35,6 +35,7 @@ pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
 /// assert_eq!(listen_address("10.0.0.1:7101"), "10.0.0.1:7101");
 /// assert_eq!(listen_address("localhost:7101"), "localhost:7101");
 /// ```
+#[doc(hidden)]
 pub fn listen_address(address: &str) -> String {
     let host = host_of(address);
     let is_explicit = address.parse::<SocketAddr>().is_ok() || host.parse::<IpAddr>().is_ok();

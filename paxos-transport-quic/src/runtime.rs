@@ -9,7 +9,9 @@
 
 use std::sync::Arc;
 
+#[doc(no_inline)]
 pub use quinn::udp::{RecvMeta, Transmit};
+#[doc(no_inline)]
 pub use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::options::QuicOptions;

@@ -59,6 +59,7 @@ pub trait StreamCarrier: Send + Sync + 'static {
 }
 
 /// A [`StreamCarrier`] of any type. Cheap to clone.
+#[doc(hidden)]
 pub struct CustomCarrier {
     carrier: AssertUnwindSafe<Arc<dyn ErasedCarrier>>,
     written: Arc<[String]>,

@@ -35,6 +35,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// The [`StateMachine`] that runs an [`App`]. To start it with [`crate::Node::builder`], also give
 /// the builder the [`crate::Cbor`] codec.
+#[doc(hidden)]
 pub struct Replicated<A> {
     /// Shared with the thread that encodes a snapshot, while the apply task waits for it.
     /// A panic in `apply` poisons this lock, which keeps a half-changed state from being recorded.

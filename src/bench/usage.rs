@@ -9,6 +9,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A reading of the CPU counters.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct Usage {
     at: Instant,
     own: u64,

@@ -24,10 +24,13 @@ use paxos_core::port::{
 };
 
 /// Maximum bytes queued in one lane of one link.
+#[doc(hidden)]
 pub const LANE_BYTES_MAX: usize = 64 << 20;
 /// Maximum frames queued in one lane of one link.
+#[doc(hidden)]
 pub const LANE_FRAMES_MAX: usize = 4096;
 /// Maximum size of a frame in bytes.
+#[doc(hidden)]
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
 /// Fault probabilities, in percent per frame.

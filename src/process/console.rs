@@ -46,6 +46,7 @@ static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Makes all later output of this module non-blocking, and replaces the panic hook with one that
 /// uses it. With [`LogFormat::Json`], each message becomes a JSON object. Further calls do nothing.
+#[doc(hidden)]
 pub fn start(format: LogFormat) -> Result<(), ProcessError> {
     start_streams(format)?;
     replace_panic_hook();
@@ -94,6 +95,7 @@ fn print_panic(info: &panic::PanicHookInfo<'_>) {
 
 /// Sends the log to each of `outputs`: `stdout`, `stderr`, or a file to append to. Call it after
 /// [`start`].
+#[doc(hidden)]
 pub fn log_to<'a>(outputs: impl Iterator<Item = &'a str>) -> Result<(), ProcessError> {
     let open = |output: &'a str| match (output, STDOUT.get(), STDERR.get()) {
         ("stdout", Some(queue), _) | ("stderr", _, Some(queue)) => Ok(Arc::clone(queue)),
@@ -126,6 +128,7 @@ pub(super) fn dropped_lines() -> u64 {
 }
 
 /// Waits until queued lines are written, for three seconds at most. Call it just before exit.
+#[doc(hidden)]
 pub fn finish() {
     let standard = [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get);
     let queues: Vec<_> = standard.chain(LOG.get().into_iter().flatten()).collect();
@@ -146,6 +149,7 @@ pub fn say(text: impl fmt::Display) {
 }
 
 /// Prints one line on standard error, with control characters escaped.
+#[doc(hidden)]
 pub fn error_line(text: &str) {
     print(&STDERR, io::stderr(), json(Level::ERROR, text).unwrap_or_else(|| escaped_line(text)));
 }
@@ -196,6 +200,7 @@ fn dropped_notice(lines: u64) -> String {
 
 /// Lines waiting for one stream.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Queue {
     backlog: Mutex<Backlog>,
     changed: Condvar,

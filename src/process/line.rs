@@ -93,6 +93,7 @@ impl Visit for Line {
 }
 
 /// Returns the UTC time in RFC 3339 format, to the millisecond.
+#[doc(hidden)]
 pub fn timestamp() -> String {
     humantime::format_rfc3339_millis(SystemTime::now().max(UNIX_EPOCH)).to_string()
 }

@@ -18,6 +18,7 @@ pub fn start(level: Level, format: LogFormat) -> Result<(), ProcessError> {
 
 /// Like [`start`], with the levels of single targets in the syntax of `RUST_LOG`, such as
 /// `paxos::requests=debug,my_service=warn`. A level without a target replaces `level`.
+#[doc(hidden)]
 pub fn start_filtered(level: Level, filter: &str, format: LogFormat) -> Result<(), ProcessError> {
     let targets = filter::targets(level, filter)?;
     console::start_streams(format)?;

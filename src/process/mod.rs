@@ -23,6 +23,7 @@
 //! | [`monitor()`] | The metrics and problems of all these, among the node's own. |
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
+#[doc(hidden)]
 pub mod acceptor;
 pub mod console;
 mod descriptors;
@@ -35,6 +36,7 @@ mod monitor;
 mod port;
 mod program;
 mod signals;
+#[doc(hidden)]
 pub mod systemd;
 mod throttle;
 pub mod tls;

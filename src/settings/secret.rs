@@ -3,12 +3,16 @@
 use core::fmt;
 use core::str::FromStr;
 use std::collections::BTreeSet;
+use std::io::{self, Write as _};
 use std::net::IpAddr;
+use std::path::Path;
 
+use paxos_env::fs;
+use paxos_storage::private;
 use paxos_transport_quic::ClusterCredentials;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{SettingsError, address, literal};
+use super::{SettingsError, address, file, literal};
 
 /// The shortest secret: 128 bits in hexadecimal.
 pub(super) const CHARACTERS_MIN: usize = 32;
@@ -48,6 +52,23 @@ impl Secret {
         paxos_env::random::fill(&mut bytes, |bytes| generator.fill(bytes))
             .expect("the operating system provides random numbers");
         bytes.map(|byte| format!("{byte:02x}")).concat()
+    }
+
+    /// Reads the secret in a file, or first generates it there, readable only by this user.
+    ///
+    /// That suits nodes on one machine. Nodes on several machines need copies of one file, because
+    /// each would generate another secret. It creates missing directories, and blocks on the disk.
+    pub fn load_or_create(path: impl AsRef<Path>) -> Result<Self, SettingsError> {
+        let path = path.as_ref();
+        let failed = |what: &str, why: &dyn fmt::Display| {
+            SettingsError::new(format!("cannot {what} the secret in {}: {why}", path.display()))
+        };
+        if fs::symlink_metadata(path).is_err() {
+            create(path).map_err(|error| failed("create", &error))?;
+        }
+
+        let text = file::read(path).map_err(|why| failed("read", &why))?;
+        text.parse().map_err(|error| failed("use", &error))
     }
 
     /// Derives the secret for remote clients. Its holder can send commands and queries, but cannot
@@ -109,6 +130,26 @@ impl FromStr for Secret {
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(<hidden>)")
+    }
+}
+
+/// Stores a new secret, unless another process is faster.
+fn create(path: &Path) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+
+    // The file appears whole, so neither a crash nor another process meets an empty one. Unlike a
+    // rename, a link cannot replace a secret that another node already uses.
+    let draft = path.with_added_extension(format!("{:016x}", paxos_env::random::next_u64()));
+    let mut file = private::create_env_file(&draft)?;
+    let written = writeln!(file, "{}", Secret::generate_text()).and_then(|()| file.sync_all());
+    let linked = written.and_then(|()| fs::hard_link(&draft, path));
+    drop(file);
+    fs::remove_file(&draft)?;
+
+    match linked {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => fs::sync_dir(dir),
     }
 }
 

@@ -85,6 +85,7 @@ mod witness;
 use core::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+#[doc(no_inline)]
 pub use paxos_core::sim::linear::{self, History};
 pub use paxos_core::sim::{
     Case, CrashStorage, Downtime, Limits, Measured, Outcome, Preset, Rng, SimDisk, Totals, Trace,
@@ -154,6 +155,7 @@ pub fn spend(duration: core::time::Duration) {
 }
 
 /// Hashes `value`. Equal values have equal digests in every build for the same platform.
+#[doc(hidden)]
 pub fn digest_of(value: &impl Hash) -> u64 {
     let mut digest = paxos_core::trace::Digest::new();
     value.hash(&mut digest);

@@ -88,6 +88,7 @@ async fn check_required<T: Transport>(make: &mut impl AsyncFnMut(ReplicaId) -> T
 /// - frames queued on a lost link are not delivered on the next one.
 ///
 /// Intended for stream-based transports.
+#[doc(hidden)]
 pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     let needs_members = check_required(&mut make).await;
     let mut pair = Pair::started(&mut make, needs_members).await;
@@ -120,6 +121,7 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
 /// # Panics
 ///
 /// Panics unless the transport notices each change within 20 seconds.
+#[doc(hidden)]
 pub async fn half_open<T: Transport>(
     mut make: impl AsyncFnMut(ReplicaId) -> T,
     mut silence: impl FnMut(bool),
@@ -154,6 +156,7 @@ pub async fn half_open<T: Transport>(
 /// # Panics
 ///
 /// Panics unless the first event from `honest` is a refusal, within 20 seconds.
+#[doc(hidden)]
 pub async fn identity<T: Transport>(honest: T, impostor: T) {
     let mut pair = Pair::of(honest, impostor);
     pair.start(ONE);

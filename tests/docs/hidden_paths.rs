@@ -35,7 +35,7 @@ fn first_segments(text: &str) -> Vec<&str> {
 fn examples_and_pages_use_the_paths_that_rustdoc_shows() {
     let library = read("src/lib.rs");
     let hidden = hidden_names(&library);
-    assert!(hidden.contains("Node") && hidden.contains("Slot"), "{hidden:?}");
+    assert!(hidden.contains("Node") && hidden.contains("Ballot"), "{hidden:?}");
 
     let mut sources = all();
     sources.retain(|file| {

@@ -21,10 +21,12 @@ fn readme_matches_the_counter_example() {
         "the README's first code block must be the counter example"
     );
 
-    // Only this workspace's lints need the attribute.
+    // Only this workspace's lints need the header and the attribute.
     let example = read("examples/counter.rs");
-    let lines = example.split_inclusive('\n').filter(|line| !line.starts_with("#[allow(clippy::"));
-    assert_eq!(first_block(&readme, "rust"), lines.collect::<String>());
+    let lines = example.split_inclusive('\n').skip(2);
+    let program: String = lines.filter(|line| !line.starts_with("#[allow(clippy::")).collect();
+    assert_eq!(first_block(&readme, "rust"), program);
+    assert!(program.lines().count() <= 25, "a first program must fit on a screen");
 }
 
 #[test]

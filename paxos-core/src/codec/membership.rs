@@ -66,6 +66,7 @@ pub(super) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
 }
 
 /// Decodes and validates a membership.
+#[doc(hidden)]
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let mut reader = Reader { rest: bytes };
     let epoch = Epoch::new(reader.u32()?);

@@ -28,6 +28,7 @@ use crate::shared_votes::SharedVotes;
 /// The events that a model can still generate. [`SafetyState`] omits state that matters only for
 /// other events.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct ModelScope {
     /// Whether the membership may change. If not, an elected leader requests no more promises (M2),
     /// so the set of promisers is omitted.
@@ -47,6 +48,7 @@ pub struct ModelScope {
 /// With leases, time matters. Their remaining time is rounded to whole seconds, so a model must
 /// advance its clocks in whole seconds, apart from small steps that total less than half a second.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct SafetyState<'a> {
     scope: ModelScope,
     acceptor: Acceptor,

@@ -24,42 +24,45 @@ mod cluster;
 mod env;
 mod fault;
 pub mod linear;
+#[doc(hidden)]
 pub mod monitor;
 mod report;
 mod schedule;
 mod script;
 pub mod suite;
 
-pub use check::{Check, Invariant, Violation};
-pub use cluster::Cluster;
-pub use cluster::host::{
-    ClientAction, ClockReadings, Effect, Fleet, Host, HostInit, HostInput, RequestCounts,
-    StopReason,
-};
-pub use cluster::options::{Machine, Options, Workload};
-pub use env::disk::{CrashStorage, DiskFault, FaultImpact, SimDisk};
-pub use env::kind::Kind;
-pub use env::network::{Flap, LinkQuality, Network, Rule, Shape};
-pub use env::rng::Rng;
-pub use fault::atlas::Atlas;
-pub use fault::disk_failure::Failure;
-pub use fault::hold::{Held, Survivors};
-pub use fault::{Fault, FaultAction, FaultKind, Side, Target, Trigger, TriggeredFault, WriteKind};
-pub use report::Totals;
-pub use report::diagram::Diagram;
-pub use report::marks::{Mark, Marks};
-pub use report::trace::{Record, Trace};
-pub use schedule::directed::Scenario;
-pub use schedule::downtime::{
-    Downtime, Measured, SERVE_WITHIN, STAY, run_preset_of_hosts, run_preset_on,
-};
+// These serve the project's own checkers. `paxos::sim` shows the few that a user needs.
 #[doc(hidden)]
-pub use schedule::downtime::{preset_options, run_preset_of_groups};
-#[doc(hidden)]
-pub use schedule::groups::{GroupMonitor, run_groups};
-pub use schedule::plan::{Plan, Profile, UnknownProfile};
-pub use schedule::preset::{Case, Preset, UnknownPreset};
-pub use schedule::run::{Limits, Outcome, run_plan_on, run_seed, run_seed_of_hosts, run_seed_on};
-pub use script::Script;
-pub use script::play::{PlayError, play, play_on};
-pub use suite::batches::Batches;
+pub use self::{
+    check::{Check, Invariant, Violation},
+    cluster::Cluster,
+    cluster::host::{
+        ClientAction, ClockReadings, Effect, Fleet, Host, HostInit, HostInput, RequestCounts,
+        StopReason,
+    },
+    cluster::options::{Machine, Options, Workload},
+    env::disk::{CrashStorage, DiskFault, FaultImpact, SimDisk},
+    env::kind::Kind,
+    env::network::{Flap, LinkQuality, Network, Rule, Shape},
+    env::rng::Rng,
+    fault::atlas::Atlas,
+    fault::disk_failure::Failure,
+    fault::hold::{Held, Survivors},
+    fault::{Fault, FaultAction, FaultKind, Side, Target, Trigger, TriggeredFault, WriteKind},
+    report::Totals,
+    report::diagram::Diagram,
+    report::marks::{Mark, Marks},
+    report::trace::{Record, Trace},
+    schedule::directed::Scenario,
+    schedule::downtime::{
+        Downtime, Measured, SERVE_WITHIN, STAY, run_preset_of_hosts, run_preset_on,
+    },
+    schedule::downtime::{preset_options, run_preset_of_groups},
+    schedule::groups::{GroupMonitor, run_groups},
+    schedule::plan::{Plan, Profile, UnknownProfile},
+    schedule::preset::{Case, Preset, UnknownPreset},
+    schedule::run::{Limits, Outcome, run_plan_on, run_seed, run_seed_of_hosts, run_seed_on},
+    script::Script,
+    script::play::{PlayError, play, play_on},
+    suite::batches::Batches,
+};

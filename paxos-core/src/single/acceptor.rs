@@ -11,6 +11,7 @@ use crate::ids::ReplicaId;
 
 /// The acceptor state that must survive a crash.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Remembered<V> {
     /// The highest ballot promised.
     pub promised: Option<Ballot>,
@@ -20,6 +21,7 @@ pub struct Remembered<V> {
 
 /// An acceptor for one value. It holds a promise and a vote.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Acceptor<V> {
     writer: Writer,
     state: Remembered<V>,
@@ -27,6 +29,7 @@ pub struct Acceptor<V> {
 
 /// An acceptor's answer.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum Answer<M, V> {
     /// A write to persist, and the message that may be sent once it is durable.
     Written(Write<Remembered<V>>, Gated<M>),

@@ -15,6 +15,7 @@ use crate::quorum::VoterSet;
 
 /// Gets one value chosen: its own, or an earlier one that may already be chosen.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub struct Proposer<V> {
     value: V,
     attempt: Attempt<V>,

@@ -9,21 +9,28 @@ use super::{Command, CommandKind};
 use crate::ids::LogClock;
 
 /// Length of a batch header.
+#[doc(hidden)]
 pub const BATCH_HEADER_LEN: usize = 12;
 /// Length of a command header.
+#[doc(hidden)]
 pub const COMMAND_HEADER_LEN: usize = 32;
 /// Length of the fields after the header of an open-session command: session id and time to live.
+#[doc(hidden)]
 pub const OPEN_SESSION_LEN: usize = 24;
 /// Length of the fields before the payload of an in-session command: session id and request number.
+#[doc(hidden)]
 pub const IN_SESSION_LEN: usize = 24;
 /// Length of the field after the header of a close-session command: the session id.
+#[doc(hidden)]
 pub const CLOSE_SESSION_LEN: usize = 16;
 /// Length of the fields after the header of a raise-level command: library level, two zero bytes
 /// and state machine level.
+#[doc(hidden)]
 pub const RAISE_LEN: usize = 8;
 pub(crate) const COMMAND_VERSION: u8 = 3;
 
 /// Returns the tag byte of a command.
+#[doc(hidden)]
 pub const fn command_kind(kind: CommandKind) -> u8 {
     match kind {
         CommandKind::Apply => 0,

@@ -40,6 +40,7 @@ const NEXT_CALLS: u64 = 4;
 ///
 /// Segments have the smallest size, so that short runs seal, free and recycle them.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct SimWal {
     fs: SimFs,
     format: Format,

@@ -15,6 +15,7 @@ use crate::fs::{FileSystem, LogFile};
 
 /// An open file of [`SimFs`]. Every call on it fails after a crash.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct SimFile {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,
@@ -24,6 +25,7 @@ pub struct SimFile {
 
 /// A lock of [`SimFs`].
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct SimLock {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,

@@ -10,6 +10,7 @@ use super::names::{NameChange, Survival};
 /// A process's attempt to delete or replace a file, or to delete a directory with its contents.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Deletion {
     /// The file or directory.
     pub path: PathBuf,

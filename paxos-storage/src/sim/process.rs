@@ -22,6 +22,7 @@ use super::{SimFs, SimOp};
 /// There are no symbolic links. Modes and owners are stored but not enforced, a directory keeps the
 /// time of its creation, and the working directory is `/`.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct ProcessFs {
     fs: SimFs,
     id: u64,

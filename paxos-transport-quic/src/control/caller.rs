@@ -11,6 +11,7 @@ use crate::pin::pin_of;
 
 /// The authenticated process at the other end of a [`crate::ControlStream`].
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Caller {
     pub(super) credentials: ClusterCredentials,
     pub(super) certificates: Vec<CertificateDer<'static>>,

@@ -9,6 +9,7 @@ use crate::stream_carrier::CustomCarrier;
 /// The carriers and limits of a [`crate::ControlEndpoint`], and of a transport that runs on it.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ControlOptions {
     /// The timeouts and limits.
     pub limits: Limits,

@@ -13,6 +13,7 @@ use crate::runtime::shared::Shared;
 /// The result of clearing divergence alarms.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct AlarmReport {
     /// The node or host.
     #[serde(with = "plain")]

@@ -8,6 +8,7 @@ use crate::operations::admin::plain;
 /// A complete backup of a cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct BackupReport {
     /// The URL that restores exactly this backup.
     pub url: String,
@@ -29,6 +30,7 @@ pub struct SupersedeReport {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct RecoveryRequest {
     /// Whether to replace them.
     pub confirmed: bool,
@@ -44,6 +46,7 @@ pub struct RecoveryRequest {
 /// A group that has lost its quorum.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct LostGroupReport {
     /// The group's id.
     #[serde(with = "plain")]

@@ -15,6 +15,7 @@ use crate::operations::admin::rule::RuleRequest;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "what", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ChangeRequest {
     /// Adds an observer that becomes a voter once it has caught up.
     Add {

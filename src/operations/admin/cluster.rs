@@ -12,6 +12,7 @@ use crate::operations::admin::report::{LevelReport, StatusReport};
 /// The whole cluster, as one node has found it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ClusterReport {
     /// The cluster, once the reporting node is a member.
     #[serde(with = "plain")]
@@ -79,6 +80,7 @@ impl ClusterReport {
 /// An election or a change of members that a running member has seen.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ClusterEvent {
     /// The time since it happened.
     #[serde(rename = "age_ms", with = "plain")]
@@ -93,6 +95,7 @@ pub struct ClusterEvent {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ClusterState {
     /// All members are ready. They may have warnings.
     Healthy,
@@ -109,6 +112,7 @@ pub enum ClusterState {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each a field in JSON")]
+#[doc(hidden)]
 pub struct SurveyedMember {
     /// Its id.
     #[serde(with = "plain")]
@@ -156,6 +160,7 @@ pub struct SurveyedMember {
 /// The link from one member to another.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct LinkReport {
     /// The other member.
     #[serde(with = "plain")]
@@ -172,6 +177,7 @@ pub struct LinkReport {
 /// How long a member has been unreachable.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Absence {
     /// The time.
     #[serde(rename = "duration_ms", with = "plain")]
@@ -190,6 +196,7 @@ impl SurveyedMember {
 /// What a member says about itself in a survey.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct NodeReport {
     /// Its status in group 0.
     pub status: StatusReport,
@@ -214,6 +221,7 @@ pub struct NodeReport {
 /// A group that needs attention.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TroubledGroup {
     /// The group.
     #[serde(with = "plain")]
@@ -232,6 +240,7 @@ pub struct TroubledGroup {
 /// The state of the scheduled backups.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct BackupAge {
     /// The time between two backups.
     #[serde(rename = "interval_ms", with = "plain")]
@@ -244,6 +253,7 @@ pub struct BackupAge {
 /// What happened in one [period](Activity::PERIOD).
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Activity {
     /// The commands that leaders proposed. A server may pack many requests into one.
     pub proposed: u64,

@@ -8,6 +8,7 @@
 use crate::operations::admin::wire::{Fault, FaultCode, Request};
 
 /// The maximum length of a request line, in bytes.
+#[doc(hidden)]
 pub const LINE_BYTES_MAX: usize = 4096;
 /// The maximum length of an HTTP request's headers. A login proxy adds large cookies and tokens.
 const HEAD_BYTES_MAX: usize = 64 << 10;

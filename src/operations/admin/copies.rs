@@ -14,6 +14,7 @@ use crate::runtime::shared::{COPY_NEEDS_QUORUM, Shared};
 /// The result of allowing copies.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct AllowedCopiesReport {
     /// The node or host that sends them.
     #[serde(with = "plain")]

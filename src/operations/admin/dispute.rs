@@ -20,6 +20,7 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(50);
 /// The result of choosing a state.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct KeptStateReport {
     /// The replica whose state was kept.
     #[serde(with = "plain")]

@@ -11,6 +11,7 @@ use crate::operations::admin::plain;
 /// The replicas of one host.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct GroupsReport {
     /// The host's id.
     #[serde(with = "plain")]
@@ -35,6 +36,7 @@ pub struct GroupsReport {
 /// One host, according to the catalog.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct HostReport {
     /// The host's id.
     #[serde(with = "plain")]
@@ -53,6 +55,7 @@ pub struct HostReport {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum DecommissionStep {
     /// Starts it, unless it has started.
     Start,
@@ -65,6 +68,7 @@ pub enum DecommissionStep {
 /// The progress of decommissioning.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct DecommissionReport {
     /// The named hosts that are still members.
     pub remaining: Vec<HostReport>,
@@ -75,6 +79,7 @@ pub struct DecommissionReport {
 /// One group, as seen by one of its hosts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct GroupReport {
     /// The group's id.
     #[serde(with = "plain")]
@@ -104,6 +109,7 @@ pub struct GroupReport {
 /// The result of starting or ending a drain.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct DrainReport {
     /// The host's id.
     #[serde(with = "plain")]
@@ -121,6 +127,7 @@ pub struct DrainReport {
 /// A change of a group's voters that the catalog has stored.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct MoveReport {
     /// The group.
     #[serde(with = "plain")]
@@ -133,6 +140,7 @@ pub struct MoveReport {
 /// A retirement that the catalog has stored.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct RetireReport {
     /// The group.
     #[serde(with = "plain")]

@@ -10,6 +10,7 @@ use crate::operations::backup::{self, BackupError, BackupInfo, Recovery, Recover
 
 /// The way in which a stopped node's directory is recovered.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum RecoveryMethod {
     /// An interrupted recovery was completed, and nothing is left to do.
     Resumed(Recovery),
@@ -51,6 +52,7 @@ impl RecoveryMethod {
 
 /// The export of one of the application's groups from a stopped node.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct OfflineExport<'a> {
     dir: &'a Path,
     group: Option<GroupId>,

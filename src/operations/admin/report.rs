@@ -27,6 +27,7 @@ use crate::runtime::status::{Leadership, NodeStatus};
 /// A node's status. Slot and byte counters date from the last heartbeat, but `applied` is current.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct StatusReport {
     /// The node's cluster.
     #[serde(with = "plain")]
@@ -145,6 +146,7 @@ pub struct StatusReport {
 /// What the link to a peer runs on.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TransportReport {
     /// The peer.
     #[serde(with = "plain")]
@@ -156,6 +158,7 @@ pub struct TransportReport {
 /// A peer whose committed history differs from the reporting node's.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ConflictReport {
     /// The peer.
     #[serde(with = "plain")]
@@ -168,6 +171,7 @@ pub struct ConflictReport {
 /// How a node's wall clock relates to log time and to the other voters' clocks.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ClockReport {
     /// How far log time is ahead of the wall clock.
     #[serde(rename = "log_ahead_ms", with = "plain")]
@@ -182,6 +186,7 @@ pub struct ClockReport {
 /// The range of slots affected by log damage.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct RepairReport {
     /// The first damaged slot.
     #[serde(with = "plain")]
@@ -194,6 +199,7 @@ pub struct RepairReport {
 /// A level: the version of the command set that a log uses or a release supports.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct LevelReport {
     /// The level of the library's own commands.
     pub library: u16,
@@ -210,6 +216,7 @@ impl From<Level> for LevelReport {
 /// The result of raising the level.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct RaiseReport {
     /// The log's new level.
     pub level: LevelReport,
@@ -221,6 +228,7 @@ pub struct RaiseReport {
 /// A peer whose membership or settings conflict with the reporting node's.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct DisagreementReport {
     /// The peer.
     #[serde(with = "plain")]
@@ -232,6 +240,7 @@ pub struct DisagreementReport {
 /// The data that a leader has sent to a peer and that is not yet acknowledged.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct FlowReport {
     /// The peer.
     #[serde(with = "plain")]
@@ -247,6 +256,7 @@ pub struct FlowReport {
 /// The current membership, as known to one node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct MembersReport {
     /// The cluster.
     #[serde(with = "plain")]
@@ -288,6 +298,7 @@ pub struct MembersReport {
 /// A member of the cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct MemberReport {
     /// The member's id.
     #[serde(with = "plain")]
@@ -304,6 +315,7 @@ pub struct MemberReport {
 /// A membership that is still in use.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct GovernsReport {
     /// The membership's epoch.
     #[serde(with = "plain")]
@@ -319,6 +331,7 @@ pub struct GovernsReport {
 /// An observer that becomes a voter once it has caught up.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct JoiningReport {
     /// The observer's id.
     #[serde(with = "plain")]
@@ -339,6 +352,7 @@ pub struct JoiningReport {
 /// needed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ChangeReport {
     /// The new membership's epoch.
     #[serde(with = "plain")]
@@ -354,6 +368,7 @@ pub struct ChangeReport {
 /// A quorum rule and its fault tolerance.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct QuorumReport {
     /// `majority`, `counts`, `weights` or `sets`.
     pub rule: String,
@@ -368,6 +383,7 @@ pub struct QuorumReport {
 /// The result of a leadership transfer.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TransferReport {
     /// The new leader.
     #[serde(with = "plain")]
@@ -383,6 +399,7 @@ pub struct TransferReport {
 /// The leader, as known to one node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct LeadershipReport {
     /// The reporting node.
     #[serde(with = "plain")]
@@ -398,6 +415,7 @@ pub struct LeadershipReport {
 /// A snapshot that a node took.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct SnapshotReport {
     /// The replica that took it.
     #[serde(with = "plain")]
@@ -424,6 +442,7 @@ impl SnapshotReport {
 /// The result of trimming a log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TrimReport {
     /// The replica whose log was trimmed.
     #[serde(with = "plain")]
@@ -436,6 +455,7 @@ pub struct TrimReport {
 /// The result of writing a backup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ExportReport {
     /// The file's path.
     pub file: String,

@@ -14,6 +14,7 @@ use crate::operations::admin::plain;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(tag = "rule", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum RuleRequest {
     /// A majority elects, and a majority commits.
     Majority {},
@@ -46,6 +47,7 @@ pub enum RuleRequest {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(clippy::exhaustive_structs, reason = "a voter and its weight need no more fields")]
+#[doc(hidden)]
 pub struct WeightRequest {
     /// The voter.
     #[serde(with = "plain")]
@@ -61,6 +63,7 @@ pub struct WeightRequest {
      elect=WEIGHT and store=WEIGHT"
 )]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct RuleTextError;
 
 impl FromStr for RuleRequest {

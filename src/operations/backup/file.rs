@@ -29,6 +29,7 @@ use crate::operations::backup::sink::Sink;
 use crate::runtime::snapshot::status::SnapshotInfo;
 
 /// The first bytes of a backup file.
+#[doc(hidden)]
 pub const MAGIC: [u8; 8] = *b"PAXBAKUP";
 const HEAD_LEN: usize = 64;
 const PIECE_HEAD_LEN: usize = 32;
@@ -254,6 +255,7 @@ impl Sink for Writer {
 /// Verifies a backup as it arrives from `source`, and writes it to a new file. Blocks.
 ///
 /// The file appears only once it is complete and durable. Only its owner can read it.
+#[doc(hidden)]
 pub fn receive(
     source: &Path,
     mut input: impl Read,

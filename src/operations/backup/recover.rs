@@ -177,6 +177,7 @@ pub(crate) fn unfinished_log(dir: &Path) -> Option<PathBuf> {
 
 /// An inspected survivor. Its directory stays locked and unmodified while this value exists.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Survey {
     paths: Paths,
     /// The directory that holds the log and the state directories.
@@ -191,6 +192,7 @@ pub struct Survey {
 /// The state of a survivor, for deciding whether to recover from it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct SurveyFacts {
     /// The cluster that has lost its majority.
     pub cluster: ClusterId,
@@ -234,6 +236,7 @@ pub struct SurveyFacts {
 ///
 /// Fails if the directory is in use or unreadable. After [`RecoveryError::Unfinished`], call
 /// [`Recovery::resume`].
+#[doc(hidden)]
 pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
     let survey = survey_log(dir.as_ref())?;
     Ok(Survey { state_damage: StateDamage::of(&survey.state), ..survey })

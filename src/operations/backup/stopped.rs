@@ -85,6 +85,7 @@ pub(crate) enum Writes {
 ///
 /// Fails if the replica may lack acknowledged writes, if the directory is in use, damaged or empty,
 /// if its state machine is on disk, or if `file` exists or cannot be written.
+#[doc(hidden)]
 pub fn export_stopped(
     dir: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -97,6 +98,7 @@ pub fn export_stopped(
 /// # Errors
 ///
 /// As [`export_stopped`], and if the directory has no replica of the group.
+#[doc(hidden)]
 pub fn export_stopped_group(
     dir: &Path,
     group: Option<GroupId>,

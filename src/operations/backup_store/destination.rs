@@ -19,6 +19,7 @@ use crate::operations::backup::Progress;
 
 /// A directory, or a prefix in a bucket, that holds backups. Cheap to clone.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct Destination {
     pub(super) store: Store,
     pub(super) known: KnownBackups,

@@ -21,6 +21,7 @@ const READ_BYTES: u64 = 8 << 20;
 const REREAD_BYTES: usize = 256 << 10;
 
 /// A file that is being read. Its bytes are verified only once all have been read.
+#[doc(hidden)]
 pub struct Download {
     store: Store,
     key: String,

@@ -8,6 +8,7 @@ pub(super) const LOCKED: io::ErrorKind = io::ErrorKind::WouldBlock;
 /// An error in storing, finding or reading a backup. It never contains a secret key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ArchiveError {
     /// The URL, an option or a file's name is invalid.
     #[error("{0}")]

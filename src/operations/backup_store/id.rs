@@ -16,6 +16,7 @@ const FILE_NAME_BYTES_MAX: usize = 100;
 /// Identifies one backup. Its text, `CLUSTER/TIME-RANDOM`, is its path in a destination.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(into = "String", try_from = "String")]
+#[doc(hidden)]
 pub struct BackupId {
     cluster: ClusterId,
     name: String,

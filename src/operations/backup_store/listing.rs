@@ -16,6 +16,7 @@ const AFTER_MAX: usize = 64;
 
 /// A complete backup in a listing.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
 pub struct ListedBackup {
     /// The time at which its manifest was written, by the destination's clock.
     pub completed: SystemTime,

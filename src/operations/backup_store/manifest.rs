@@ -25,6 +25,7 @@ const VERSION: u32 = 1;
 /// The description of a backup.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Manifest {
     /// The application that wrote the data.
     pub application: Option<String>,
@@ -87,6 +88,7 @@ impl Levels {
 /// Orders the backups of one cluster without a clock.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Position {
     /// The slot that group 0 had reached, or the highest of an earlier backup in the destination.
     pub slot: u64,
@@ -100,6 +102,7 @@ pub struct Position {
 /// One file of a backup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct FileEntry {
     /// Its name: letters, digits, `.`, `_` and `-`.
     pub name: String,

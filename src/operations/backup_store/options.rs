@@ -77,6 +77,7 @@ impl Default for BackupOptions {
 
 /// Text that `Debug` hides. Create it with `into`.
 #[derive(Clone, Eq, PartialEq)]
+#[doc(hidden)]
 pub struct SecretText {
     pub(super) text: String,
     pub(super) file: Option<PathBuf>,

@@ -9,6 +9,7 @@ use super::ArchiveError;
 
 /// Parses a time such as `2027-01-08T17:00:00+01:00`. The seconds or the whole time of day may be
 /// left out, and a time without an offset is in UTC.
+#[doc(hidden)]
 pub fn parse_time(text: &str) -> Result<SystemTime, ArchiveError> {
     let expected =
         "expected a time such as 2027-01-08, 2027-01-08T17:00 or 2027-01-08T17:00:00+01:00";

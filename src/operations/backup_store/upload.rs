@@ -20,6 +20,7 @@ use super::{ArchiveError, FileEntry};
 const RETRY_FOR: Duration = Duration::from_secs(180);
 
 /// A file that is being written. Dropping it discards the file.
+#[doc(hidden)]
 pub struct Upload {
     store: Store,
     key: String,

@@ -9,11 +9,14 @@ use tokio::net::TcpStream;
 use crate::process::tls::Tls;
 
 /// The receiving half of a connection.
+#[doc(hidden)]
 pub type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
 /// The sending half of a connection.
+#[doc(hidden)]
 pub type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
 /// The two directions of a connection.
+#[doc(hidden)]
 pub struct Socket {
     /// The client's bytes.
     pub reader: Reader,

@@ -95,3 +95,29 @@ fn misplaced_secret_is_not_in_the_error() {
         }
     }
 }
+
+#[test]
+fn kept_secret_is_private_and_the_same_for_all_who_ask_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("new/data/secret");
+    let load = || Secret::load_or_create(&path).unwrap();
+    let secrets = std::thread::scope(|scope| {
+        [(); 8].map(|()| scope.spawn(load)).map(|thread| thread.join().unwrap())
+    });
+
+    assert!(secrets.iter().all(|secret| *secret == load()));
+    assert_eq!(std::fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
+    #[cfg(unix)]
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777, 0o600);
+}
+
+#[test]
+fn file_with_a_weak_secret_is_named_and_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("secret");
+    std::fs::write(&path, "changeme").unwrap();
+
+    let error = Secret::load_or_create(&path).unwrap_err().to_string();
+    assert!(error.contains("too weak") && error.contains(path.to_str().unwrap()), "{error}");
+    assert_eq!(std::fs::read(&path).unwrap(), b"changeme");
+}

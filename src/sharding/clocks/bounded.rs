@@ -37,6 +37,7 @@ pub trait BoundedClock: Send + Sync {
 
 /// The system's wall clock, with an error bound that the operator states.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct SystemClock {
     bound: Duration,
 }

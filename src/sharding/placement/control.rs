@@ -49,6 +49,7 @@ pub trait Shards: Sync {
 /// # Errors
 ///
 /// Returns the first failure, after all plans have been tried.
+#[doc(hidden)]
 pub async fn step<S: Shards>(shards: &S, boundaries: &[Vec<u8>]) -> Result<(), S::Error> {
     let mut map = shards.map(None).await?;
     if map.version() == 0 && shards.leads(MAP_GROUP) {

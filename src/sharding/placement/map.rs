@@ -16,6 +16,7 @@ use crate::app::{App, Context};
 use crate::sharding::placement::Span;
 
 /// The id of the metadata group. Shards get the ids above it.
+#[doc(hidden)]
 pub const MAP_GROUP: GroupId = GroupId::new(1);
 
 /// A new shard that is being set up.

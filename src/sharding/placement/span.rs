@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The number of hash slots.
+#[doc(hidden)]
 pub const SLOTS: u16 = 16_384;
 
 /// A range of keys in byte order. The default is all keys.

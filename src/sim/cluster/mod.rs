@@ -32,6 +32,7 @@ use super::Rng;
 use crate::app::App;
 
 /// Whether a seed always gives the same run. That needs `RUSTFLAGS='--cfg tokio_unstable'`.
+#[doc(hidden)]
 pub const IS_REPEATABLE: bool = world::World::IS_REPEATABLE;
 
 /// The most runs that shrinking one failure takes.

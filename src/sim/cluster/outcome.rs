@@ -12,6 +12,7 @@ use crate::sim::Failure;
 /// An invariant of the cluster simulator.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Check {
     /// No acknowledged write is lost, unless the operator gave it up.
     Writes,
@@ -49,6 +50,7 @@ impl Check {
 /// A broken invariant.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Broken {
     /// The invariant.
     pub check: Check,
@@ -61,6 +63,7 @@ pub struct Broken {
 /// How often one kind of step ended in each way.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Ends {
     /// It did all that it was meant to do.
     pub completed: u64,
@@ -71,6 +74,7 @@ pub struct Ends {
 /// What one or several seeds have reached.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Coverage {
     /// The steps that applied to their cluster.
     pub steps: BTreeMap<Action, Ends>,

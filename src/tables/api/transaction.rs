@@ -250,6 +250,8 @@ impl Transaction {
             self.roll_back(0);
         }
 
+        // A failed disk unwinds like a panic, but only on this replica. Counting it as one would reject
+        // a command here that the others apply, so `is_panic` is then `None`, as where panics stop the node.
         let has_failed = self.failure.get().is_some();
         let is_panic = self
             .view
@@ -258,6 +260,8 @@ impl Transaction {
             .filter(|_| !has_failed)
             .map(|flag| core::mem::take(flag.get_mut()));
         match (refusal, outcome) {
+            // A and B have panicked, and the log has skipped the command. It works in C's build, but C
+            // must record what they have recorded, or its tables would differ.
             (None, Ok(_)) if is_skipped => Err(self
                 .record_panic(&"only another build panics, but the log has skipped the command")),
             (None, Ok(outcome)) => Ok(outcome),

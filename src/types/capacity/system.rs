@@ -18,6 +18,7 @@ const WITHOUT_FILE: [(&str, &str); 3] = [
 /// The most memory that a process may use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct MemoryLimit {
     /// The lowest of the machine's memory, the limits of all enclosing cgroups, `RLIMIT_DATA` and
     /// half of `RLIMIT_AS`.
@@ -30,17 +31,20 @@ pub struct MemoryLimit {
 }
 
 /// Reads this process's memory limit. Only Linux reports one.
+#[doc(hidden)]
 pub fn memory_limit() -> Option<MemoryLimit> {
     limit_under(root()?)
 }
 
 /// Reads this process's resident set size. Only Linux reports it.
+#[doc(hidden)]
 pub fn resident_bytes() -> Option<u64> {
     kibibytes(&read(&root()?.join("proc/self/status")), "VmRSS:")
 }
 
 /// Returns the lower of `RLIMIT_DATA` and half of `RLIMIT_AS`, as of the first call. Unlike a
 /// cgroup's limit, these count untouched pages too, such as those of a large stack.
+#[doc(hidden)]
 pub fn mapping_limit() -> Option<u64> {
     static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| resource_limit(Path::new("/")));
     root().and_then(|_| *LIMIT)

@@ -7,6 +7,7 @@ use core::fmt;
 
 /// The default nesting limit. Each enum variant with data, `Some`, newtype, struct, tuple, sequence
 /// and map around a value is one level; `Box` is none.
+#[doc(hidden)]
 pub const DEFAULT_NESTING_MAX: usize = 1024;
 
 /// The most sequence or map elements of zero bytes, such as `()`, in one request.

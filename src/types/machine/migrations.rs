@@ -10,6 +10,7 @@ use crate::equal_states::migration_step::{Build, MigrationStep, Results, Schedul
 
 /// A migration that has not ended.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct MigrationStatus {
     pub(crate) progress: String,
     pub(crate) step: ScheduledStep,
@@ -27,6 +28,7 @@ impl MigrationStatus {
 /// The result of trying the pending migrations on a copy of a node's rows.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TrialReport {
     /// The migrations of the node's release that have not ended.
     pub migrations: Vec<String>,

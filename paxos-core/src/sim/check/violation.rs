@@ -119,6 +119,7 @@ impl fmt::Display for Invariant {
 
 /// A violated invariant.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
 pub struct Violation {
     /// The invariant that did not hold.
     pub invariant: Invariant,

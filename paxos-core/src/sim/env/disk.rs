@@ -152,6 +152,7 @@ struct ActiveFaults {
 
 /// In-memory storage for one group of one replica.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct SimDisk {
     format: Format,
     /// The last incarnation started.

@@ -6,6 +6,7 @@
 
 /// Identifies an operation within one [`History`]. Ids follow the order of invocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct OperationId(usize);
 
 impl OperationId {
@@ -21,6 +22,7 @@ impl OperationId {
 
 /// The outcome of an operation, as far as its caller knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Outcome<R> {
     /// Unknown: the operation may take effect at any time after its invocation, or never.
     Pending,
@@ -37,6 +39,7 @@ pub enum Outcome<R> {
 
 /// One operation of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Operation<C, R> {
     /// The caller. Used only in failure reports, because real time is the only ordering constraint.
     pub client: u64,

@@ -14,6 +14,7 @@ use super::{Blocked, History, Operation, OperationId, Outcome, Specification, Ve
 
 /// Limits on the work of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Budget {
     /// Maximum number of calls to [`Specification::step`], over all objects.
     pub steps: u64,
@@ -34,6 +35,7 @@ impl Default for Budget {
 /// and which explains every reply.
 ///
 /// A rejected operation must not take effect. A pending one may or may not.
+#[doc(hidden)]
 pub fn check<S: Specification>(
     specification: &S,
     history: &History<S::Call, S::Reply>,

@@ -40,6 +40,7 @@ fn answers<R: PartialEq>(seen: Option<&R>, given: &R) -> bool {
 
 /// A read-write register.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Register<V> {
     initial: V,
 }
@@ -53,6 +54,7 @@ impl<V> Register<V> {
 
 /// A call to a [`Register`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum RegisterCall<V> {
     /// Reads the value.
     Read,
@@ -62,6 +64,7 @@ pub enum RegisterCall<V> {
 
 /// A reply from a [`Register`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum RegisterReply<V> {
     /// The value that was read.
     Value(V),
@@ -92,6 +95,7 @@ impl<V: Clone + Eq + Hash + Debug> Specification for Register<V> {
 
 /// A read-write register with compare-and-swap.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct CasRegister<V> {
     initial: V,
 }
@@ -105,6 +109,7 @@ impl<V> CasRegister<V> {
 
 /// A call to a [`CasRegister`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum CasCall<V> {
     /// Reads the value.
     Read,
@@ -121,6 +126,7 @@ pub enum CasCall<V> {
 
 /// A reply from a [`CasRegister`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum CasReply<V> {
     /// The value that was read.
     Value(V),
@@ -155,6 +161,7 @@ impl<V: Clone + Eq + Hash + Debug> Specification for CasRegister<V> {
 
 /// A key-value store in which each key is an independent object.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct KeyValue<K, V> {
     types: std::marker::PhantomData<fn() -> (K, V)>,
 }
@@ -174,6 +181,7 @@ impl<K, V> Default for KeyValue<K, V> {
 
 /// A call to a [`KeyValue`] store. A value of `None` means that the key is absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum KeyValueCall<K, V> {
     /// Reads a key.
     Get(K),
@@ -194,6 +202,7 @@ pub enum KeyValueCall<K, V> {
 
 /// A reply from a [`KeyValue`] store.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum KeyValueReply<V> {
     /// The value that was read.
     Value(Option<V>),
@@ -243,10 +252,12 @@ impl<K: Ord + Clone + Debug, V: Clone + Eq + Hash + Debug> Specification for Key
 
 /// A counter that starts at zero and wraps on overflow.
 #[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
 pub struct Counter;
 
 /// A call to a [`Counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum CounterCall {
     /// Reads the total.
     Read,
@@ -258,6 +269,7 @@ pub enum CounterCall {
 
 /// A reply from a [`Counter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum CounterReply {
     /// The total.
     Total(i64),

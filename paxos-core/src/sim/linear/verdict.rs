@@ -6,6 +6,7 @@ use super::OperationId;
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Verdict {
     /// The history is linearizable.
     Linearizable {
@@ -42,6 +43,7 @@ impl Verdict {
 
 /// The reason why a history was not shown to be linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Failure {
     /// No valid order exists.
     Violation(Box<Witness>),
@@ -56,6 +58,7 @@ pub enum Failure {
 
 /// A counterexample: the longest linearizable prefix and the operations that cannot extend it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Witness {
     /// The key of the object.
     pub key: String,
@@ -75,6 +78,7 @@ pub struct Witness {
 
 /// An operation that real time allows next but that leads to no valid order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Blocked {
     /// The operation.
     pub operation: OperationId,

@@ -17,6 +17,7 @@ use crate::sim::fault::FaultKind;
 
 /// Counts summed over one or more runs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[doc(hidden)]
 pub struct Totals {
     /// Seeds run.
     pub seeds: u64,

@@ -35,6 +35,7 @@ impl fmt::Display for Record {
 
 /// A bounded ring of the latest events, and a running hash of all events.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Trace {
     ring: VecDeque<Record>,
     capacity: usize,

@@ -42,6 +42,7 @@ const SKEW: u32 = 1_000;
 
 /// The measurements of one run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[doc(hidden)]
 pub struct Downtime {
     /// The unit of measurement: the longest time from losing a leader to starting a campaign.
     pub election_timeout: Duration,

@@ -20,6 +20,7 @@ use crate::sim::env::network::Shape;
 
 /// A named permanent partial partition.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[doc(hidden)]
 pub enum Preset {
     /// One follower keeps all its links, and every other link is cut. Needs five replicas: with
     /// three it equals [`Preset::Chained`].

@@ -89,6 +89,7 @@ pub trait Testbed {
 /// A requirement on a storage.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Rule {
     /// Each start is a new incarnation and reports whether it is the first.
     Lives,
@@ -225,6 +226,7 @@ pub fn run<T: Testbed + 'static>(mut make: impl FnMut() -> T) -> Result<Passed, 
 /// # Errors
 ///
 /// Returns a description of the violation.
+#[doc(hidden)]
 pub fn run_one<T: Testbed + 'static>(
     rule: Rule,
     mut make: impl FnMut() -> T,

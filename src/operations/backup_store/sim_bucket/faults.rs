@@ -8,6 +8,7 @@ use paxos_core::sim::Rng;
 /// A kind of request to a bucket.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum BucketRequest {
     /// Lists a page of objects.
     List,
@@ -50,6 +51,7 @@ impl BucketRequest {
 /// What a fault does to a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum FaultEffect {
     /// It fails with an error that invites a retry.
     Fail,
@@ -69,6 +71,7 @@ impl FaultEffect {
 /// A fault, and the requests that it affects.
 #[derive(Clone, Debug)]
 #[must_use]
+#[doc(hidden)]
 pub struct BucketFault {
     effect: FaultEffect,
     request: Option<BucketRequest>,

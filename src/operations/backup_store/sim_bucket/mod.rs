@@ -34,6 +34,7 @@ thread_local! {
 ///
 /// Its requests take time on the caller's runtime, which may be paused. Clones share the bucket.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct SimBucket(Arc<Inner>);
 
 struct Inner {

@@ -12,6 +12,7 @@ use super::{AsKey, Key, Prefix};
 pub struct Borrowed<T>(pub T);
 
 /// What stands for the element `K` of a tuple: `K` itself, `&K`, or `&str` for `String`.
+#[doc(hidden)]
 pub trait Element<K>: Serialize {}
 
 impl<K: Key> Element<K> for K {}

@@ -13,6 +13,7 @@ use crate::sim::{CrashStorage as _, DiskFault, Rng, SimDisk};
 
 /// A simulated disk with fault injection. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct MemoryTestbed {
     shared: Arc<Mutex<Shared>>,
 }

@@ -40,9 +40,9 @@ pub(crate) enum Tally {
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct Agreement {
-    /// The newest own digest, until the replica may vouch for its tables.
-    unsent: Option<(Slot, TablesDigest)>,
     own: BTreeMap<Slot, TablesDigest>,
+    /// Whether the newest of those waits until the replica may vouch for its tables.
+    has_unsent: bool,
     peers: BTreeMap<ReplicaId, Peer>,
     /// The highest slot that a peer has named, and the last for which this replica has abstained.
     asked: Slot,
@@ -63,26 +63,28 @@ fn insert(digests: &mut BTreeMap<Slot, TablesDigest>, slot: Slot, digest: Tables
     }
 }
 
+fn may_vouch(facts: &Facts, slot: Slot) -> bool {
+    facts.judge(Use::Vouch, slot) == Some(Ok(()))
+}
+
 impl Agreement {
     /// Takes the digest of tables that are durable. Call [`Agreement::take_own`] next.
     pub(crate) fn on_own(&mut self, slot: Slot, digest: TablesDigest) {
-        self.unsent = Some((slot, digest));
-    }
-
-    pub(crate) fn has_unsent(&self) -> bool {
-        self.unsent.is_some()
-    }
-
-    /// Returns the digest to send, once it may count here and on the peers.
-    pub(crate) fn take_own(&mut self, facts: &Facts) -> Option<(Slot, TablesDigest)> {
-        let outcome = facts.judge(Use::Vouch, self.unsent?.0)?;
-        let (slot, digest) = self.unsent.take().filter(|_| outcome.is_ok())?;
-
+        self.has_unsent = true;
         insert(&mut self.own, slot, digest);
         for peer in self.peers.values_mut() {
             peer.differs = peer.digests.get(&slot).map_or(peer.differs, |theirs| *theirs != digest);
         }
-        Some((slot, digest))
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.has_unsent
+    }
+
+    /// Returns the digest to send, once it may count. The newest covers those that had to wait.
+    pub(crate) fn take_own(&mut self, facts: &Facts) -> Option<(Slot, TablesDigest)> {
+        let newest = self.last_before(Slot::MAX, facts)?;
+        core::mem::take(&mut self.has_unsent).then_some(newest)
     }
 
     pub(crate) fn on_peer(&mut self, from: ReplicaId, slot: Slot, digest: TablesDigest) {
@@ -97,10 +99,11 @@ impl Agreement {
         insert(&mut peer.digests, slot, digest);
     }
 
-    /// Returns the last digest that was sent, for a voter that still waits at a later slot although
-    /// the builds are equal. It may have lost that one, and no other will follow.
-    pub(crate) fn last_before(&self, slot: Slot) -> Option<(Slot, TablesDigest)> {
-        self.own.last_key_value().map(|(last, digest)| (*last, *digest)).filter(|own| own.0 < slot)
+    /// Returns the last digest, for a voter that still waits at a later slot although the builds are
+    /// equal. It may have lost that one, and no other will follow.
+    pub(crate) fn last_before(&self, slot: Slot, facts: &Facts) -> Option<(Slot, TablesDigest)> {
+        let (last, digest) = self.own.last_key_value()?;
+        (*last < slot && may_vouch(facts, *last)).then_some((*last, *digest))
     }
 
     /// Returns the slot for which a replica without a usable state has yet to abstain.
@@ -116,7 +119,9 @@ impl Agreement {
         self.peers.retain(|id, _| voters.all().contains(id));
         facts.is_contradicted = self.peers.values().any(|peer| peer.differs);
         let last = self.own.range(..=slot).next_back();
-        let Some((&slot, own)) = last.filter(|(slot, _)| facts.is_open(**slot)) else {
+        let Some((&slot, own)) =
+            last.filter(|(slot, _)| facts.is_open(**slot) && may_vouch(facts, **slot))
+        else {
             return Tally::Open;
         };
 
@@ -128,7 +133,7 @@ impl Agreement {
                 _ if id == voters.own() => agreeing.push(id),
                 Some(theirs) if theirs == own => agreeing.push(id),
                 None if peer.abstains_through >= slot => {
-                    abstaining.extend(Some(id).filter(|_| !peer.differs));
+                    abstaining.extend((!peer.differs).then_some(id));
                 }
                 _ => is_opposed |= peer.differs || voters.hears(id),
             }

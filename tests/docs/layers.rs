@@ -169,6 +169,49 @@ fn driver_parts_import_only_from_earlier_parts() {
     assert_none(&faults, "a part of the driver imports the driver or a later part");
 }
 
+/// Returns each use of one of these texts in the library's code, apart from the paths that `is_exempt` accepts.
+fn uses_of(texts: &[&str], is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut sources = all();
+    sources.retain(|source| source.path.starts_with("src/") && !source.path.contains("tests"));
+    let is_used = |text: &&str| sources.iter().any(|source| source.text.contains(text));
+    assert!(texts.iter().all(is_used), "the library no longer has one of {texts:?}");
+
+    let mut faults = Vec::new();
+    for source in sources.iter().filter(|source| !is_exempt(&source.path)) {
+        let code = code_without_tests(source);
+        let found = texts.iter().filter(|text| code.contains(**text));
+        faults.extend(found.map(|text| format!("{}: {text}", source.path)));
+    }
+    faults
+}
+
+#[test]
+fn service_reaches_a_node_only_through_its_access() {
+    let texts =
+        ["runtime::shared", "runtime::driver", ".shared()", "node::control", "host.started()"];
+    let faults = uses_of(&texts, |path| !path.starts_with("src/service/"));
+    assert_none(&faults, "add what the service needs to src/low_level/node/access.rs");
+}
+
+#[test]
+fn only_the_guard_of_the_apply_task_knows_audits_and_skips() {
+    let texts = [".audit()", ".skips()", "SharedAudit", "SharedSkips", "AuditStatus"];
+    let is_other_part = |path: &str| path.contains("/worker/apply/") && !path.contains("/guard/");
+    let faults = uses_of(&texts, |path| !is_other_part(path));
+    assert_none(&faults, "ask the guard, or the rule on showing state");
+}
+
+#[test]
+fn no_way_out_reads_a_finding_of_the_audit() {
+    // The audits themselves, the tables that feed them, and the operator's commands on them.
+    let owners =
+        ["src/equal_states/", "src/tables/replica/audit.rs", "admin/alarm.rs", "admin/dispute.rs"];
+    let texts =
+        ["is_diverged", "is_unverified", "unconfirmed_panic", "is_replay_in_doubt", "AuditFacts"];
+    let faults = uses_of(&texts, |path| owners.iter().any(|owner| path.contains(owner)));
+    assert_none(&faults, "ask the rule in src/equal_states/visibility/, with a `Use`");
+}
+
 #[test]
 fn decisions_do_no_io() {
     let mut sources = all();
@@ -178,6 +221,7 @@ fn decisions_do_no_io() {
         source.path.starts_with("src/service/")
             && (is_decision || source.path.contains("/protocol/"))
             || source.path.starts_with("src/equal_states/audit/rules/")
+            || source.path.starts_with("src/equal_states/") && is_decision
     });
     assert!(sources.len() > 10, "found only {} files", sources.len());
 

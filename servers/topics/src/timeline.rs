@@ -1,7 +1,7 @@
 //! Timelines, which tell the records written after a restore from those that it lost.
 //!
-//! A restore or a forced recovery may shorten a partition, and producers then use the lost offsets
-//! again. An offset therefore identifies a record only within one timeline.
+//! A restore or a forced recovery may shorten a partition. Without a floor, producers then use the
+//! lost offsets again. An offset therefore identifies a record only within one timeline.
 
 use paxos::HostService;
 use paxos::types::cluster::GroupId;

@@ -13,6 +13,7 @@ use paxos_core::ids::Slot;
 pub(crate) enum Use {
     /// Taking a client's command or read.
     Request,
+    /// The result of a command, or of a query that has just run.
     Reply,
     Read,
     /// A read that needs no leader, because the replica has its read index.
@@ -139,8 +140,9 @@ pub(crate) struct Facts {
     agreed: Slot,
     /// Set by any task, and taken by the apply task: a sign that builds differ.
     has_hint: bool,
-    /// The apply task: the voters' builds may differ in the next slot.
+    /// The apply task: the voters' builds may differ in the next slot, or have since the start.
     do_builds_differ: bool,
+    have_builds_differed: bool,
     /// The apply task: the last slot that has changed the state while they did.
     changed: Slot,
     /// The apply task: the last slot of the state that a copy has replaced.
@@ -158,11 +160,13 @@ impl Facts {
         let refusals: [(bool, Refusal, &[Use]); _] = [
             (self.has_rival, Why::RivalCluster, &[Request, Page]),
             // The call that has just returned may itself have found the damage.
-            (self.is_damaged, Why::Damaged, &[Reply, Read, StaleRead]),
+            (self.is_damaged, Why::Damaged, &[Reply]),
             (self.lacks_state(), Why::Incomplete, &[Request, Page, Snapshot, Witness, Lead]),
             (self.has_damaged_parts, Why::Damaged, &[Witness]),
             (self.is_stuck, Why::Stuck, &[Request, Page, Lead]),
-            (is_diverged, Why::Diverged, &[Reply, Read, StaleRead, Page, Backup, Export, Witness]),
+            (is_diverged, Why::Diverged, &[Reply, Page, Backup, Export, Witness]),
+            // Reads that have been taken wait for a copy that is on its way.
+            (is_diverged && !self.lacks_state(), Why::Diverged, &[Read, StaleRead]),
             // A repair takes moments, so requests wait for it.
             (is_diverged && !self.is_repairing, Why::Diverged, &[Request, Lead]),
             // The verdict on chosen tables may need the vote of a peer that must copy them first.
@@ -172,6 +176,7 @@ impl Facts {
             (replay == ReplayCheck::Failed, Why::ReplayChanged, &[Snapshot]),
         ];
 
+        let has_met_other_build = self.have_builds_differed || self.has_hint;
         let waits: [(bool, &[Use]); _] = [
             (self.has_rival, &[Timer]),
             (self.lacks_state(), &[Read, StaleRead, Timer, Vouch]),
@@ -181,7 +186,10 @@ impl Facts {
             // with each other. Only a check shows that A's state is the confirmed one. Commands wait
             // before they enter the log, so their replies need not.
             (verification != Verification::Done, &[Request, Timer, Vouch]),
-            (verification == Verification::Awaited, &[Read, StaleRead, Stream, Page, Backup]),
+            (verification == Verification::Awaited, &[Read, StaleRead, Backup]),
+            // C has stored its own outcome of a command, and restarts. Its streams must not show that.
+            // Outside a rollout they do not wait, or a long backlog would be trimmed under them.
+            (verification != Verification::Done && has_met_other_build, &[Stream, Page]),
             (panic.is_some(), &[Request, Read, StaleRead, Timer]),
         ];
 
@@ -219,10 +227,11 @@ impl Facts {
 
     /// Returns false if every use may have all slots, and the next slot cannot change that.
     pub(crate) fn is_guarded(&self) -> bool {
-        let Self { has_leader, is_contradicted, agreed, changed, replaced, .. } = *self;
-        let usual =
-            Self { has_leader, is_contradicted, agreed, changed, replaced, ..Self::default() };
-        *self != usual || agreed < changed
+        // These only qualify other facts. Any new one counts as a guard until it is listed here.
+        let Self { has_leader, is_contradicted, have_builds_differed, .. } = *self;
+        let Self { agreed, changed, replaced, .. } = *self;
+        let usual = Self { has_leader, is_contradicted, have_builds_differed, ..Self::default() };
+        *self != Self { agreed, changed, replaced, ..usual } || agreed < changed
     }
 
     pub(crate) fn lacks_state(&self) -> bool {
@@ -240,6 +249,7 @@ impl Facts {
         // A list omits a voter that is down, and which may return with the other build.
         let did_differ = core::mem::take(&mut self.has_hint) || self.do_builds_differ;
         self.do_builds_differ = has_two_builds || did_differ && omits_voter;
+        self.have_builds_differed |= self.do_builds_differ;
         self.do_builds_differ || self.agreed < self.changed
     }
 
@@ -250,9 +260,9 @@ impl Facts {
         }
     }
 
-    /// Returns whether a slot of the current state has yet to be agreed.
+    /// Returns whether a slot has yet to be agreed.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
-        slot > self.agreed && Some(slot) > self.replaced
+        slot > self.agreed
     }
 
     pub(crate) fn on_agreed(&mut self, slot: Slot) {

@@ -28,17 +28,23 @@ fn unagreed(facts: &mut Facts) {
     facts.on_changed(Slot::new(9));
 }
 
+/// Replaces the letters from `index` on.
+fn with(mut row: String, index: usize, letters: &str) -> String {
+    row.replace_range(index..index + letters.len(), letters);
+    row
+}
+
 /// Each fact alone, with a letter for each of [`USES`]: Refuse, Wait, or the last visible slot.
 const ALONE: [(Change, &str); 16] = [
     (|facts| facts.has_rival = true, "R....RW......."),
-    (|facts| facts.is_damaged = true, "RRRR.RW...RWRR"),
+    (|facts| facts.is_damaged = true, "RRWW.RW...RWRR"),
     (|facts| facts.is_incomplete = true, "R.WW.RW...RWRR"),
     (|facts| facts.has_damaged_parts = true, "............R."),
     (|facts| facts.is_stuck = true, "R....R.......R"),
     (|facts| facts.audit.is_diverged = true, "RRRRWRWRRR.WRR"),
     (|facts| facts.audit.replay = ReplayCheck::Pending, "..WW..W...RW.."),
     (|facts| facts.audit.replay = ReplayCheck::Failed, "..........R..."),
-    (|facts| facts.audit.verification = Verification::Awaited, "W.WWWWWW...W.."),
+    (|facts| facts.audit.verification = Verification::Awaited, "W.WW..WW...W.."),
     (|facts| facts.audit.verification = Verification::Leaderless, "W.....W....W.."),
     (|facts| facts.audit.panic = Some(Slot::new(8)), "W7WW77W7......"),
     (unagreed, ".55.5555......"),
@@ -78,7 +84,7 @@ fn four_facts_only_qualify_another() {
 }
 
 #[test]
-fn any_combination_of_doubts_gets_the_strictest_answer() {
+fn any_combination_of_doubts_gets_the_strictest_answer_with_two_exceptions() {
     // The two values of the replay's check exclude each other, and so do those of the verification.
     let is_possible = |set: &u32| set & 0b1100_0000 != 0b1100_0000 && set >> 8 & 3 != 3;
     for set in (0..1 << 12).filter(is_possible) {
@@ -88,7 +94,18 @@ fn any_combination_of_doubts_gets_the_strictest_answer() {
             let has = |letter: &u8| rows.iter().any(|row| row.as_bytes()[index] == *letter);
             char::from(b"RW57".iter().copied().find(has).unwrap_or(b'.'))
         };
-        assert_eq!(row(&changes), (0..USES.len()).map(strictest).collect::<String>(), "{rows:?}");
+        let mut expected: String = (0..USES.len()).map(strictest).collect();
+
+        // Reads wait for a copy even if the state has diverged.
+        if set & 0b110 != 0 {
+            expected = with(expected, 2, "WW");
+        }
+        // Streams and pages wait for the verification only in a rollout.
+        if set >> 8 & 3 != 0 && set >> 11 == 1 {
+            let page = if &expected[5..6] == "R" { "WR" } else { "WW" };
+            expected = with(expected, 4, page);
+        }
+        assert_eq!(row(&changes), expected, "{rows:?}");
     }
 }
 

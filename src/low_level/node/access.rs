@@ -161,6 +161,10 @@ impl NodeAccess {
         self.0.visibility.refuses(usage)
     }
 
+    pub(crate) fn shows(&self, usage: Use, slot: Slot) -> bool {
+        self.0.visibility.shows(usage, slot)
+    }
+
     pub(crate) async fn confirm_page(&self, first: Slot) -> Result<(), StreamEnd> {
         until_confirmed(&self.0, Use::Page, first).await
     }

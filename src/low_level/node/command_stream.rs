@@ -289,7 +289,7 @@ impl<C: 'static> LogReader<C> {
     fn queue(&mut self, start: FeedPosition, value: &Value) -> Result<(), StreamEnd> {
         let slot = start.slot;
         let usage = if self.is_for_page { Use::Page } else { Use::Stream };
-        self.unconfirmed = Some(slot).filter(|_| !self.shared.visibility.shows(usage, slot));
+        self.unconfirmed = (!self.shared.visibility.shows(usage, slot)).then_some(slot);
         let SlotRecord { omitted, errors, may_migrate, level } = self.shared.unapplied.of(slot)?;
         self.level = level;
         if self.is_for_page

@@ -162,10 +162,8 @@ impl Driver {
         self.env.shared.meters.requests.add(arrived.len() as u64);
         let is_stuck = self.comparisons.is_stuck();
         // Asked once, so that a command which has skipped its approval is certain to be refused.
-        let visible = match self.env.shared.visibility.decide(Use::Request) {
-            Visible::Through(_) if is_stuck => Visible::Wait,
-            visible => visible,
-        };
+        let visible = self.env.shared.visibility.decide(Use::Request);
+        let visible = if is_stuck && visible == Visible::ALL { Visible::Wait } else { visible };
         if !arrived.is_empty() || !self.approvals.is_empty() {
             self.approvals.screen_requests(deps!(self, approvals, now), arrived, visible, now);
         }

@@ -6,8 +6,10 @@ use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::mpsc;
 
 use super::Image;
+use crate::equal_states::visibility::Refusal;
 use crate::runtime::snapshot::image::Head;
 use crate::runtime::snapshot::view::Total;
+use crate::types::machine::SnapshotError;
 
 /// Work for the apply task.
 #[derive(Debug)]
@@ -66,9 +68,9 @@ pub(crate) struct OpenedViews {
 /// The apply task's progress with a [`CopyJob`].
 #[derive(Debug)]
 pub(crate) enum CopyEvent {
-    Opened(u64, Result<OpenedViews, String>),
+    Opened(u64, Result<OpenedViews, NoViews>),
     /// The views of the cut with this number.
-    Kept(u64, Result<OpenedViews, String>),
+    Kept(u64, Result<OpenedViews, NoViews>),
     Holdings(Holdings),
     /// The state machine has taken this many bytes of the copy.
     Consumed(u64),
@@ -87,4 +89,17 @@ pub(crate) enum CopyFailure {
     Interrupted,
     /// The bytes are invalid, or do not match the sender's digest.
     Corrupt,
+}
+
+/// Why the apply task has opened no views.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoViews {
+    #[error("the state is incomplete, or ahead of the log")]
+    Incomplete,
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Machine(#[from] SnapshotError),
+    #[error(transparent)]
+    Failed(#[from] std::io::Error),
 }

@@ -47,6 +47,7 @@ pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, 
 /// # Errors
 ///
 /// As [`restore`].
+#[doc(hidden)]
 pub async fn restore_stored(
     backup: &StoredBackup,
     dir: &Path,

@@ -44,7 +44,7 @@ async fn wait_for_comparison(node: &AnyReplica) {
         return;
     }
 
-    while node.status().comparison.confirmed.is_none() && !access.refuses(Use::Read) {
+    while node.status().comparison.confirmed.is_none() && !access.refuses(Use::Reply) {
         sleep(POLL_PAUSE).await;
     }
 }

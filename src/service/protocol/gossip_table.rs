@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::service::protocol::version_vector::{Version, VersionVector};
 
 /// The size limit of the report given to [`crate::HostService::publish_load`].
+#[doc(hidden)]
 pub const LOAD_BYTES_MAX: usize = 64 << 10;
 
 /// The size of the entries in one message. CBOR may double it, and a control message holds 1 MiB.

@@ -240,7 +240,7 @@ fn h12_replica_without_a_source_of_its_release_answers_nothing() {
         let canary = cluster.restart(0, Counting::default()).await.unwrap();
         read(&canary, |state| state.balance.store(7, Ordering::Relaxed)).await;
         send(&nodes[1], Command::Deposit(1)).await;
-        until("the verdict", || shared(&canary).visibility.refuses(Use::Read)).await;
+        until("the verdict", || shared(&canary).visibility.refuses(Use::Reply)).await;
         canary.node().unwrap().snapshot().await.unwrap();
         assert!(!canary.health().is_ready());
 
@@ -320,7 +320,7 @@ fn minority_with_an_explicit_digest_stops() {
         let nodes = funded(&cluster, true).await;
         read(&nodes[2], corrupt).await;
         send(&nodes[0], Command::Deposit(1)).await;
-        until("the verdict", || shared(&nodes[2]).visibility.refuses(Use::Read)).await;
+        until("the verdict", || shared(&nodes[2]).visibility.refuses(Use::Reply)).await;
 
         for _ in 0..32 {
             send(&nodes[0], Command::Deposit(1)).await;

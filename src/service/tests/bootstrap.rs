@@ -8,7 +8,6 @@ use paxos_storage::WalOptions;
 use tokio::time::sleep;
 
 use super::{Site, Words, count, has_voters, ready, say, simulate, waits_because};
-use crate::low_level::node::control::reconfigure_from;
 use crate::operations::backup::{self, Backup};
 use crate::service::{self, open};
 use crate::settings::{Codec, Settings};

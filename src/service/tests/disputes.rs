@@ -83,7 +83,7 @@ fn dispute_outlasts_a_restart_and_ends_when_the_voter_returns() {
         let cluster = TestCluster::new(3).unwrap();
         let mut nodes = undecided(&cluster).await;
         nodes[0] = cluster.open(0, Ledger::default()).await.unwrap();
-        assert!(shared(&nodes[0]).visibility.refuses(Use::Read));
+        assert!(shared(&nodes[0]).visibility.refuses(Use::Reply));
         waits_for_a_choice(&nodes).await;
 
         nodes.push(cluster.restart(2, Ledger::default()).await.unwrap());

@@ -1,15 +1,15 @@
 //! While builds differ, no answer comes from tables that a repair replaces.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
 use paxos::sim::simulate;
-use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Transaction};
-use paxos::{Context, ServiceError, TestCluster, open_tables};
+use paxos::tables::{AnyIndex, AnyTable, Index, Table, TableApp, Tables, Transaction, View};
+use paxos::{AppNode, Consistency, Context, ServiceError, Slot, TestCluster, open_tables};
 use paxos_env::fs;
 use scratch_space::Scratch;
 use testkit::eventually;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::state_dir;
 use super::map::FILE;
@@ -32,6 +32,11 @@ impl<const BUILD: u8> TableApp for Register<BUILD> {
 
     fn apply(tx: &mut Transaction, _: &Context, name: String) -> Result<bool, ()> {
         Ok(tx.try_insert(NAMES, &tx.len(NAMES), &name).is_ok())
+    }
+
+    fn next_timer(view: &View) -> Option<(SystemTime, String)> {
+        let is_due = view.len(NAMES) == 2 && view.get(NAMES, &1).is_some_and(|name| name == "ADA");
+        is_due.then(|| (SystemTime::UNIX_EPOCH, "timer".to_owned()))
     }
 }
 
@@ -57,6 +62,78 @@ fn h28_write_that_only_an_edited_index_accepts_is_neither_answered_nor_read() {
         let rows =
             eventually("the repair", async || edited.read(|view| view.len(NAMES)).await.ok());
         assert_eq!(rows.await, 2);
+    });
+}
+
+/// Less than the time from a command to its audit.
+const BEFORE_THE_AUDIT: Duration = Duration::from_millis(100);
+
+/// Stops node 1, and has node 2 lead and alone accept a name. Neither running node has a majority then.
+async fn with_disputed_name(cluster: &TestCluster) -> AppNode<Tables<Register<2>>> {
+    let nodes = cluster.start_tables::<Register<0>>().await.unwrap();
+    assert_eq!(nodes[0].execute("ada".to_owned()).await, Ok(Ok(true)));
+    let edited = cluster.restart_tables::<Register<2>>(2).await.unwrap();
+    let id = edited.node().unwrap().status().replica.replica;
+    cluster.stop(1).await;
+    eventually("a transfer", async || edited.transfer(Some(id)).await.ok()).await;
+    sleep(Duration::from_secs(5)).await;
+
+    assert!(timeout(BEFORE_THE_AUDIT, edited.execute("ADA".to_owned())).await.is_err());
+    edited
+}
+
+#[test]
+fn timer_stream_and_backup_wait_for_the_agreement_too() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let edited = with_disputed_name(&cluster).await;
+        let node = edited.node().unwrap();
+        let scratch = Scratch::new();
+
+        let mut commands = node.commands_from(node.status().replica.applied);
+        assert!(timeout(BEFORE_THE_AUDIT, commands.next()).await.is_err());
+        assert!(node.export(scratch.path().join("backup")).await.is_err());
+
+        let third = cluster.restart_tables::<Register<0>>(1).await.unwrap();
+        let rows =
+            eventually("the verdict", async || third.read(|view| view.len(NAMES)).await.ok());
+        assert_eq!(rows.await, 1, "only the replica that was repaired has had a timer");
+    });
+}
+
+#[test]
+fn stale_read_without_a_leader_waits_if_a_voter_has_differed() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let edited = with_disputed_name(&cluster).await;
+        kill(&cluster, &[0]).await;
+        sleep(Duration::from_secs(5)).await;
+
+        let rows = edited.read_with(Consistency::AtLeast(Slot::ZERO), |view| view.len(NAMES));
+        assert!(rows.await.is_err());
+    });
+}
+
+#[test]
+fn end_of_a_rollout_releases_no_reply_that_the_others_have_computed_otherwise() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start_tables::<Register<0>>().await.unwrap();
+        assert_eq!(nodes[0].execute("ada".to_owned()).await, Ok(Ok(true)));
+        let edited = cluster.restart_tables::<Register<2>>(2).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+
+        let finishing = async {
+            sleep(BEFORE_THE_AUDIT).await;
+            kill(&cluster, &[0, 1]).await;
+            try_join_all((0..2).map(|index| cluster.open_tables::<Register<2>>(index))).await
+        };
+        let (reply, others) = tokio::join!(edited.execute("Ada".to_owned()), finishing);
+        let _others = others.unwrap();
+        assert_ne!(reply, Ok(Ok(true)));
+        let rows =
+            eventually("the repair", async || edited.read(|view| view.len(NAMES)).await.ok());
+        assert_eq!(rows.await, 1);
     });
 }
 

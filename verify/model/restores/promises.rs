@@ -1,4 +1,4 @@
-//! The promises at the top of docs/backup.md, judged by what really happened.
+//! The promises of docs/backup.md, judged by what really happened.
 
 use crate::rules::{Decision, Meeting, peers_of};
 use crate::service::lineage::verdict::Verdict;

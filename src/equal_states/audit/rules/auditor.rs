@@ -160,7 +160,7 @@ impl Check {
     ) {
         for &Loser { id, source, .. } in &verdict.losers {
             if let Some(source) = source.map(|source| &self.reports[&source])
-                && source.served_through() > 0
+                && (confirmed.is_some() || source.served_through() > 0)
                 && group.is_audited(id) == Some(true)
             {
                 let frame = AuditFrame::PastOfSource(confirmed.or(source.past.as_ref()).cloned());

@@ -410,8 +410,8 @@ impl AuditStatus {
         }
     }
 
-    /// Stops serving from tables that most voters have outvoted, or that a peer at a panic has refused.
-    /// The next verdict or an operator decides. Returns whether they have served until now.
+    /// Stops serving from tables that a peer has refused, which can answer no check. The next verdict
+    /// or an operator decides. Returns whether they have served until now.
     pub(crate) fn on_contested(&mut self, cause: &str, is_different: bool) -> bool {
         let was_serving = !self.is_diverged() && self.choice != Choice::Holds;
         if was_serving {
@@ -421,6 +421,16 @@ impl AuditStatus {
             self.findings.is_outdated = true;
         }
         was_serving
+    }
+
+    /// Stops serving from tables that most voters have computed otherwise, and ranks them last among
+    /// equals. Returns whether that is news.
+    pub(crate) fn on_outvoted(&mut self, cause: &str) -> bool {
+        let was_outdated = self.findings.is_outdated;
+        self.on_contested(cause, false);
+        // A dispute may have suspended them before the other digests arrived.
+        self.findings.is_outdated |= self.findings.is_suspended && self.choice != Choice::Holds;
+        self.findings.is_outdated != was_outdated
     }
 
     /// Stops serving from tables that have applied a command which the log skips. They count as having

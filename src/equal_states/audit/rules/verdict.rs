@@ -60,7 +60,7 @@ struct Candidate<'a> {
     id: ReplicaId,
     report: &'a Report,
     state: &'a Fingerprint,
-    /// The number of reports that do not differ from this one.
+    /// The number of reports that do not differ from this one. Outvoted ones count as one.
     support: usize,
     /// Whether a state that differs has a confirmation or an answered command that this one lacks.
     is_outdated: bool,
@@ -113,6 +113,12 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
                 is_earlier && !other.has_lost() && state.differs_from(theirs)
             });
 
+        // Observers could otherwise make tables that most voters have outvoted the majority, and
+        // the dispute would need an operator. Rule H28.
+        let is_outvoted = electorate.subject == Subject::Tables
+            && agreeing().all(|(_, other, _)| other.is_outdated)
+            && states().any(|(_, other, _)| !other.is_outdated);
+
         // An earlier release cannot tell a suspension from a lost verdict.
         let is_suspended = report.evidence.map_or(has_dispute, |own| own.is_suspended);
         let evidence = report.evidence.unwrap_or_default();
@@ -120,7 +126,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
             id,
             report,
             state,
-            support: agreeing().count(),
+            support: if is_outvoted { 1 } else { agreeing().count() },
             is_outdated: false,
             is_lossy: is_lossy || is_partial,
             is_partial,
@@ -291,22 +297,20 @@ fn may_replace_answers(
     let is_replaced = |one: &&Candidate<'_>| {
         kept.iter().all(|other| other.id != one.id) && !one.is_changed && !one.has_lost
     };
-    let replaced = || ranked.iter().filter(is_replaced);
-    let served = || replaced().filter(|one| one.report.served_through() > 0);
+    let served = || ranked.iter().filter(is_replaced).filter(|one| one.report.served_through() > 0);
     if kept.iter().any(|one| one.report.has_panicked()) && served().count() > kept.len() {
         return true;
     }
 
-    // A majority that has restarted could also be a replay, unless the minority was outvoted before.
+    // Most voters may have restarted, differ among themselves by now, or be outnumbered by observers.
+    // The tables that they have outvoted still know it.
     let was_outvoted = kept.iter().all(|one| one.report.is_outdated);
     let has_answered = |one: &Candidate<'_>| {
         let is_majority = was_outvoted || one.report.was_confirmed && one.support > kept.len();
         // Tables answer nothing after a panic until it is confirmed (H22).
         is_majority && !one.is_lossy && !one.report.has_panicked()
     };
-    electorate.subject == Subject::Tables
-        && replaced().count() > kept.len()
-        && served().any(has_answered)
+    electorate.subject == Subject::Tables && served().any(has_answered)
 }
 
 /// Returns `first`, and each state that does not differ from one that was kept before it.

@@ -28,12 +28,12 @@ fn commands_wait_at_a_panic_and_leave_in_order_while_reads_pass() {
         has_precedence: false,
     };
     let mut approvals = Approvals::new(node.env.incarnation, NOW);
-    let mut screen = |mut arrived: Vec<Request>, is_stuck| {
-        approvals.screen_requests(deps, &mut arrived, is_stuck, NOW);
+    let mut screen = |mut arrived: Vec<Request>, visible| {
+        approvals.screen_requests(deps, &mut arrived, visible, NOW);
         arrived.iter().map(|request| request.waiter.name()).collect::<Vec<_>>()
     };
 
     let read = request(2, RequestKind::Read(Consistency::Linearizable));
-    assert_eq!(screen(vec![command(1), read, command(3)], true), [2]);
-    assert_eq!(screen(vec![command(4)], false), [1, 3, 4]);
+    assert_eq!(screen(vec![command(1), read, command(3)], Visible::Wait), [2]);
+    assert_eq!(screen(vec![command(4)], Visible::ALL), [1, 3, 4]);
 }

@@ -8,7 +8,7 @@ use paxos_core::replica::Replica;
 
 use super::{Comparisons, Deps};
 use crate::equal_states::agreement::{TablesDigest, Tally, Voters};
-use crate::equal_states::audit::AuditFrame;
+use crate::equal_states::audit::{AuditFrame, AuditStatus};
 use crate::equal_states::visibility::{Facts, Use};
 use crate::runtime::driver::Env;
 use crate::runtime::mailbox::ApplyMsg;
@@ -93,8 +93,11 @@ impl Comparisons {
         }
         if digest.is_some() && have_voters_one_build(deps.env, slot) {
             // Digests for an observer would cost the voters a sync for each batch, so they abstain.
-            let answer =
-                if is_voter { self.agreement.last_before(slot) } else { Some((slot, None)) };
+            let answer = if is_voter {
+                deps.env.shared.visibility.change(|facts| self.agreement.last_before(slot, facts))
+            } else {
+                Some((slot, None))
+            };
             if let Some((slot, digest)) = answer {
                 send(deps, from, slot, digest);
             }
@@ -138,7 +141,7 @@ impl Comparisons {
             Tally::Outvoted => {
                 let cause =
                     format!("most voters have computed {slot} otherwise, under another build");
-                deps.env.withdraw_state(&cause, |own, cause| own.on_contested(cause, false));
+                deps.env.withdraw_state(&cause, AuditStatus::on_outvoted);
             }
         }
     }

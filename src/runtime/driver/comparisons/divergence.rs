@@ -153,7 +153,7 @@ impl Comparisons {
 
                 // An audit can repair the state, which a stop would prevent.
                 self.outvoted.get_or_insert_with(|| Box::new((slot, reason)));
-                if !deps.env.shared.visibility.refuses(Use::Read) {
+                if !deps.env.shared.visibility.refuses(Use::Reply) {
                     self.request_check(deps);
                 }
             }

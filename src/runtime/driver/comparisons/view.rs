@@ -110,7 +110,7 @@ impl Group for View<'_> {
         let total: u64 = batches.values().sum();
         let (id, _) = batches.iter().find(|(_, count)| **count * 100 >= total * BUSIEST_PERCENT)?;
         // A diverged leader serves again only after a check.
-        (!self.env.shared.visibility.refuses(Use::Read)).then_some(*id)
+        (!self.env.shared.visibility.refuses(Use::Reply)).then_some(*id)
     }
 
     fn timeouts(&self) -> Timeouts {

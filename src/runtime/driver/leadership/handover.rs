@@ -388,7 +388,7 @@ impl Leadership {
 
         let is_leaving = self.handover.is_draining || env.shared.closing() != Closing::No;
         let current = match Self::impairment(env, replica, condition) {
-            _ if is_leaving || env.shared.visibility.refuses(Use::Read) => Fitness::Unfit,
+            _ if is_leaving || env.shared.visibility.refuses(Use::Reply) => Fitness::Unfit,
             impairment => fitness_with(impairment),
         };
         let fitness = current.min(self.handover.fitness);

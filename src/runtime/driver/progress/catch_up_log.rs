@@ -36,7 +36,7 @@ impl ProgressTracker {
         // A replica that waits for a verdict or at a panic has its own problem in health.
         let is_replaying = progress.pace != Pace::Current
             && applied < committed
-            && !env.shared.visibility.refuses(Use::Read)
+            && !env.shared.visibility.refuses(Use::Reply)
             && !is_paused;
         if receiving.is_none() && !is_replaying {
             self.catch_up_log = None;

@@ -181,7 +181,7 @@ impl ProgressTracker {
         now: Time,
     ) -> Option<Duration> {
         let has_replayed = self.steady_at.is_some() || self.own.pace == Pace::Current;
-        let is_restoring = is_receiving || env.shared.visibility.refuses(Use::Read);
+        let is_restoring = is_receiving || env.shared.visibility.refuses(Use::Reply);
         if has_replayed && !is_restoring {
             self.steady_at = Some(now);
         }

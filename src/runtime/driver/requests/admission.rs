@@ -27,6 +27,8 @@ const SLOTS_MIN: u64 = 1;
 /// The time for a slot is the mean of one to two such periods with work.
 const PERIOD: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// How long one report holds the leader back. A longer pause would stall all writes when the voter that
+/// has reported dies. It must outlast a few lost reports, or the leader would refill the backlog between them.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
@@ -123,6 +125,10 @@ impl Requests {
 
     /// Returns whether every accept quorum has a voter with too long a backlog, which the sender of the
     /// next commands does not share.
+    ///
+    /// Suppose that A applies commands twice as fast as B and C. A's window admits them at A's own rate,
+    /// so B and C fall behind without limit, and if A fails, no replica can answer until one has caught
+    /// up. One slow voter must not set the pace, so the leader waits only if no quorum keeps up.
     pub(crate) fn awaits_quorum_backlog(&mut self, deps: &Deps<'_>, now: Time) -> bool {
         let until = &mut self.backlogs.until;
         if until.is_empty() {

@@ -36,7 +36,7 @@ impl Snapshots {
             && self.routine_maker().retry.is_due(now)
             && self.senders.lowest().is_none()
             && self.receiver.status().is_none()
-            && !env.shared.visibility.refuses(Use::Read)
+            && !env.shared.visibility.refuses(Use::Reply)
     }
 
     /// Makes a snapshot for a peer to which the last one is of little use, if commands are slow here too.

@@ -24,7 +24,7 @@ use crate::runtime::pipeline::read_pass::PASS_READS_MIN;
 use crate::runtime::pipeline::wait_list::WaitList;
 use crate::runtime::pipeline::waiters::Limit;
 use crate::runtime::shared::Shared;
-use crate::types::error::panic_message;
+use crate::types::error::{StopReason, panic_message};
 
 /// The interval between sweeps for timed-out requests, and so the precision of timeouts.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,6 +35,17 @@ const SWEEPS_PER_FULL: u32 = 10;
 /// The time slice after which this task yields. If the driver shares its thread, heartbeats are
 /// late by at most this plus one call of the state machine.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
+
+/// The message of a panic in a call of the state machine.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Panic(String);
+
+impl Panic {
+    pub(super) fn in_slot(self, slot: Slot) -> StopReason {
+        StopReason::Apply { slot, what: self.0 }
+    }
+}
 
 /// Work that must happen in log order.
 #[derive(Debug)]
@@ -284,7 +295,7 @@ impl ApplyInbox {
     pub(super) fn drive<T>(
         &mut self,
         work: impl Future<Output = T>,
-    ) -> impl Future<Output = Result<T, String>> {
+    ) -> impl Future<Output = Result<T, Panic>> {
         self.drive_from(self.clock.now(), work)
     }
 
@@ -293,7 +304,7 @@ impl ApplyInbox {
         &mut self,
         now: Time,
         work: impl Future<Output = T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, Panic> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         if core::mem::replace(&mut self.may_have_woken, true) {
             release_woken_task();
@@ -307,7 +318,7 @@ impl ApplyInbox {
                     #[cfg(feature = "sim")]
                     crate::base::cost::pay_debt().await;
                     self.shared.set_call_started(None);
-                    return result.map_err(|panic| panic_message(panic.as_ref()));
+                    return result.map_err(|panic| Panic(panic_message(panic.as_ref())));
                 }
                 () = self.assist() => {}
             }

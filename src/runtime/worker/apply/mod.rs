@@ -61,7 +61,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::wire::replay::{self, Stack};
 use crate::runtime::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
 use crate::runtime::worker::log_codec;
-use crate::types::codec::CommandCodec;
+use crate::types::codec::{CodecError, CommandCodec};
 use crate::types::error::{StopReason, panic_message};
 use crate::types::machine::any::AnyMachine;
 use crate::types::machine::spans::{is_tracing, with_spans};
@@ -317,7 +317,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     #[inline]
-    fn decode(&self, batch: &paxos_core::value::Batch) -> Result<Decoded<M::Command>, String> {
+    fn decode(&self, batch: &paxos_core::value::Batch) -> Result<Decoded<M::Command>, CodecError> {
         let mut commands = Vec::with_capacity(batch.commands().len());
         let mut groups = Vec::new();
         let mut stack = Stack::Normal;
@@ -326,7 +326,7 @@ impl<M: StateMachine> Applier<M> {
             if *disposition == Disposition::Apply {
                 let before = commands.len();
                 let decoded = replay::decode(&*self.machine.codec, command, &mut commands);
-                stack = stack.max(decoded.map_err(|error| error.to_string())?);
+                stack = stack.max(decoded?);
                 groups.extend(command.is_group.then_some(commands.len() - before));
             } else {
                 has_other_entries = true;
@@ -351,8 +351,9 @@ impl<M: StateMachine> Applier<M> {
             return Box::pin(self.apply_step(slot, batch.clock(), step)).await;
         }
 
-        let Decoded { commands, groups, stack, has_other_entries } =
-            self.decode(batch).map_err(|what| StopReason::Undecodable { slot, what })?;
+        let Decoded { commands, groups, stack, has_other_entries } = self
+            .decode(batch)
+            .map_err(|error| StopReason::Undecodable { slot, what: error.to_string() })?;
         let count = commands.len();
         let mut replies = Vec::new();
         let is_founding = has_other_entries && self.take_other_entries(slot, batch);
@@ -374,7 +375,7 @@ impl<M: StateMachine> Applier<M> {
             let applied = self.inbox.drive_from(began, stack.run(applying)).await;
             let ended = self.inbox.clock.now();
             self.inbox.shared.meters.apply_time.end_batch(count as u64, has_own, ended);
-            replies = applied.map_err(|what| StopReason::Apply { slot, what })?;
+            replies = applied.map_err(|panic| panic.in_slot(slot))?;
             if self.pause_if_waiting() {
                 return Ok(());
             }

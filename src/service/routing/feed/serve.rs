@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_env::time;
 use tokio::time::{sleep, timeout};
 
@@ -152,9 +152,11 @@ impl Routing {
 
         let own = groups.host.id();
         let local = groups.running(group).map(|node| node.access());
-        let leader = local.as_ref().and_then(|access| access.leader_host());
+        let leader = local.as_ref().and_then(NodeAccess::leader_host);
         hosts.sort_by_key(|host| Some(*host) != leader);
-        let lags = local.is_none_or(|access| from.is_some_and(|from| is_ahead(from, &access)));
+        let lags = local.is_none_or(|access| {
+            !access.shows(Use::Page, Slot::ZERO) || from.is_some_and(|from| is_ahead(from, &access))
+        });
         hosts.sort_by_key(|host| (*host == own) == lags);
         Ok(hosts)
     }

@@ -92,11 +92,15 @@ async fn restart(site: &Site, nodes: &[&Node], build: Build, rng: &mut Rng) {
     if rng.chance(300) {
         join_all(nodes.iter().map(|node| site.stop(node))).await;
     }
-    nodes.iter().for_each(|node| site.kill(node));
+    for node in nodes {
+        site.kill(node);
+    }
     sleep(rng.duration(Duration::ZERO, PAUSE_MAX * 3)).await;
 
     release(site, build);
-    nodes.iter().for_each(|node| site.start(node));
+    for node in nodes {
+        site.start(node);
+    }
     join_all(nodes.iter().map(|node| becomes_ready(site, node))).await;
 }
 
@@ -108,8 +112,8 @@ async fn keep_sending(site: &Site, node: &Node, do_builds_differ: &Cell<bool>, m
             |mark| site.history.borrow_mut().draw_marked(&*site.program, MAIN, mark, &mut rng);
         let commands = [draw(MALFORMED), draw("")].into_iter().flatten();
         let commands = commands.filter(|_| do_builds_differ.get());
-        let sends = commands.map(|command| send(site, node, MAIN, Some(command)));
-        let _answered = timeout(PATIENCE, join_all(sends)).await;
+        let sending = commands.map(|command| send(site, node, MAIN, Some(command)));
+        let _answered = timeout(PATIENCE, join_all(sending)).await;
     }
 }
 
@@ -141,10 +145,10 @@ async fn keep_reading(
     loop {
         sleep(rng.duration(Duration::ZERO, PAUSE_MAX / 4)).await;
         let consistency = *rng.pick(&all);
-        let had_leader = has_leader();
+        let was_led = has_leader();
         // A stale read is not meant to wait for peers that have merely fallen silent.
         if let Ok(Ok(sample)) = timeout(PAUSE_MAX, group.look_with(consistency)).await
-            && (!stale.contains(&consistency) || had_leader && has_leader())
+            && (!stale.contains(&consistency) || was_led && has_leader())
         {
             shown.lock().reads.push((consistency, sample.head));
         }

@@ -313,7 +313,7 @@ impl Rollout {
         side.has_heard_majority |= matches!(differing[..], [one, other] if one == other);
         if side.agreement.judge(slot, &Group(id), &mut side.facts) == Tally::Outvoted {
             let status = &mut self.world.node(id).status;
-            status.on_contested("", false);
+            status.on_outvoted("");
             let audit = status.facts();
             self.side(id).facts.audit = audit;
         }
@@ -333,7 +333,7 @@ impl Rollout {
         for (from, to) in pairs(senders, receivers).into_iter().filter(|(from, to)| from != to) {
             for (slot, digest) in self.sides[&from].sent.clone() {
                 self.deliver(from, to, slot, digest);
-                let answer = self.sides[&to].agreement.last_before(slot);
+                let answer = self.sides[&to].agreement.last_before(slot, &self.sides[&to].facts);
                 if let Some((slot, digest)) = answer.filter(|_| self.has_ended()) {
                     self.deliver(to, from, slot, digest);
                 }

@@ -93,6 +93,14 @@ fn majority_that_has_missed_a_confirmation_is_not_replaced() {
 }
 
 #[test]
+fn restarted_majority_is_not_replaced_by_the_replica_that_it_has_outvoted() {
+    // Only the third replica remembers the second confirmation.
+    let confirmed = [audit(ALL), audit(ALL)];
+    let steps = [command(), exchange(ALL), crash(1, 1), crash(2, 1)];
+    assert_eq!(run([0, 0, 1], &[&confirmed[..], &steps].concat()).shown, [0, 0, 0]);
+}
+
+#[test]
 fn outvoted_replica_loses_a_tie_of_three_states() {
     // The first replica leads, and so would win the tie.
     let steps = [exchange(ALL), command(), crash(2, 1), exchange(&[2]), audit(ALL)];
@@ -113,6 +121,9 @@ fn replica_that_lost_the_last_digests_of_a_rollout_needs_no_audit() {
     let steps = [exchange(&[1]), crash(3, 0), command(), exchange(&[1]), audit(&[2, 3])];
     for step in &steps {
         rollout.take(step).expect("the step is possible");
+    }
+    for side in rollout.sides.values_mut() {
+        side.sent.clear();
     }
     assert!(rollout.needs_no_audit());
 }

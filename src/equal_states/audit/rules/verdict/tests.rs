@@ -225,6 +225,16 @@ fn outdated_state_and_a_joiner_wait_for_the_absent_voter() {
 }
 
 #[test]
+fn observers_do_not_make_outvoted_tables_the_majority() {
+    let suspended = Evidence { is_suspended: true, ..Evidence::default() };
+    let outvoted = Report { is_outdated: true, ..with(suspended, confirmed(&[1], 200)) };
+    let answered = confirmed(&[1], 100);
+    let reports = [answered.clone(), answered, outvoted.clone(), outvoted.clone(), outvoted];
+
+    assert_eq!(kept_of(Subject::Tables, 5, &reports), [1, 2]);
+}
+
+#[test]
 fn choice_holds_however_few_report_but_not_against_a_majority_that_serves() {
     let chosen = Evidence { is_suspended: true, is_chosen: true, ..Evidence::default() };
     assert_eq!(kept(5, &[with(chosen, lossy(&[1]))]), [1]);

@@ -368,8 +368,12 @@ impl Snapshots {
     pub(crate) fn on_copy_event(&mut self, deps: &mut Deps<'_>, event: CopyEvent, now: Time) {
         let incoming = &mut self.incoming;
         match event {
-            CopyEvent::Opened(id, opened) => self.on_views_opened(deps, id, opened, now),
-            CopyEvent::Kept(cut, opened) => self.on_kept_views_opened(deps, cut, opened, now),
+            CopyEvent::Opened(id, opened) => {
+                self.on_views_opened(deps, id, opened.map_err(|why| why.to_string()), now);
+            }
+            CopyEvent::Kept(cut, opened) => {
+                self.on_kept_views_opened(deps, cut, opened.map_err(|why| why.to_string()), now);
+            }
             CopyEvent::Holdings(holdings) => {
                 incoming.lists += 1;
                 incoming.listing = Listing::Ready(holdings);

@@ -8,7 +8,6 @@
 use paxos_core::ids::Slot;
 
 use super::Untyped;
-use crate::equal_states::skips::SharedSkips;
 use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::AuditEvent;
 use crate::types::error::StopReason;
@@ -27,7 +26,7 @@ impl Untyped {
 
     fn read_build_list(&mut self, slot: Slot) {
         let shared = &self.inbox.shared;
-        let Some(rules) = shared.skips().map(|skips| SharedSkips::rules(skips)) else { return };
+        let Some(rules) = shared.skips().map(|skips| skips.rules()) else { return };
         // An observer may run a program of its own for ever, so its build does not count.
         let has_two_builds = rules.builds_differ_at(slot, |id| shared.is_voter(id)) == Some(true);
         if !(has_two_builds || self.guard.sends_digests || shared.visibility.is_guarded()) {
@@ -48,8 +47,9 @@ impl Untyped {
     #[inline]
     pub(in super::super) fn note_unagreed(&mut self, slot: Slot) {
         // The comparison at the start covers the earlier slots. Rule H18.
-        if self.guard.sends_digests && slot > self.inbox.shared.committed_at_start {
-            self.inbox.shared.visibility.change(|facts| facts.on_changed(slot));
+        let shared = &self.inbox.shared;
+        if shared.visibility.is_guarded() && slot > shared.committed_at_start {
+            shared.visibility.change(|facts| facts.on_changed(slot));
         }
     }
 
@@ -84,8 +84,7 @@ impl Untyped {
         // Tables sync through their last command, so a slot without one costs no write.
         let slot = self.applied;
         let sync = self.machine.sync_state(Slot::ZERO).expect("tables can be synced");
-        let synced =
-            self.inbox.drive(sync).await.map_err(|what| StopReason::Apply { slot, what })?;
+        let synced = self.inbox.drive(sync).await.map_err(|panic| panic.in_slot(slot))?;
         if let Err(error) = synced {
             let reason = StopReason::SyncState { slot, error: error.into() };
             return self.after_failed_sync(reason).await;

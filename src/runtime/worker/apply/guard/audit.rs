@@ -10,6 +10,7 @@ use paxos_core::value::Batch;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::super::inbox::Panic;
 use super::Untyped;
 use super::records::Records;
 use super::rerun::Rerun;
@@ -334,6 +335,6 @@ impl Untyped {
 }
 
 /// Turns the panic of a call into its error.
-fn flatten<T>(result: Result<io::Result<T>, String>) -> io::Result<T> {
+fn flatten<T>(result: Result<io::Result<T>, Panic>) -> io::Result<T> {
     result.map_err(io::Error::other)?
 }

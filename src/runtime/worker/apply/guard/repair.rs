@@ -9,6 +9,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
 use tokio::sync::oneshot;
 
+use super::super::images::not_restored;
 use super::super::inbox::Work;
 use super::super::{Untyped, restore_image};
 use crate::equal_states::audit::{AuditStatus, Subject};
@@ -48,11 +49,10 @@ impl Untyped {
         if slot == self.applied {
             self.forget_past().await;
             // No slot is skipped, so the sessions and the waiting clients stay as they are.
-            let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
             let restored = restore_image(&mut *self.machine, Slot::ZERO, &meta, image, bounds);
-            let restored = self.inbox.drive(restored).await.map_err(failed)?;
-            restored.map_err(|error| failed(error.to_string()))?;
+            let restored = self.inbox.drive(restored).await.map_err(not_restored(slot))?;
+            restored.map_err(not_restored(slot))?;
             self.note_restored().await;
             // The driver may have stopped already.
             let _ = self.events_tx.send(WorkerEvent::Restored(meta));

@@ -16,11 +16,11 @@ use paxos_core::ids::Slot;
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use tokio::sync::mpsc;
 
-use super::Untyped;
 use super::kept::KeptSlot;
+use super::{Untyped, not_restored};
 use crate::equal_states::visibility::Use;
 use crate::runtime::mailbox::copies::{
-    CopyEvent, CopyFailure, CopyJob, Holdings, OpenedViews, Piece,
+    CopyEvent, CopyFailure, CopyJob, Holdings, NoViews, OpenedViews, Piece,
 };
 use crate::runtime::mailbox::{Image, WorkerEvent};
 use crate::runtime::snapshot::image;
@@ -111,7 +111,7 @@ impl Untyped {
             }
             CopyJob::ListHoldings => {
                 let listed = self.inbox.drive(self.machine.holdings()).await;
-                let list = listed.map_err(|what| StopReason::Apply { slot: self.applied, what })?;
+                let list = listed.map_err(|panic| panic.in_slot(self.applied))?;
                 let state_bytes = self.machine.state_bytes();
                 CopyEvent::Holdings(Holdings { discards: self.discards(), state_bytes, list })
             }
@@ -136,13 +136,11 @@ impl Untyped {
         &mut self,
         count: usize,
         holdings: Bytes,
-    ) -> Result<OpenedViews, String> {
+    ) -> Result<OpenedViews, NoViews> {
         if self.inbox.shared.is_incomplete() || self.applied < self.included {
-            return Err("the state is incomplete, or ahead of the log".to_owned());
+            return Err(NoViews::Incomplete);
         }
-        if let Some(refusal) = self.inbox.shared.visibility.refusal(Use::Copy) {
-            return Err(refusal.to_string());
-        }
+        self.inbox.shared.visibility.refusal(Use::Copy).map_or(Ok(()), Err)?;
 
         self.report_skipped();
         let mut images = Vec::new();
@@ -153,11 +151,11 @@ impl Untyped {
                 self.machine.snapshot_for(holdings.clone())
             };
             // A peer's holdings must not stop this node, so a panic only fails the copy.
-            let opened = self.inbox.drive(opening).await?;
-            images.push(Image(opened.map_err(|error| error.to_string())?));
+            let opened = self.inbox.drive(opening).await.map_err(io::Error::other)?;
+            images.push(Image(opened?));
         }
 
-        let head = self.dedup.head(self.applied)?;
+        let head = self.dedup.head(self.applied).map_err(io::Error::other)?;
         Ok(OpenedViews { head, state_bytes: self.machine.state_bytes(), images })
     }
 
@@ -167,7 +165,6 @@ impl Untyped {
         pieces_rx: mpsc::UnboundedReceiver<Piece>,
     ) -> Result<CopyEvent, StopReason> {
         let slot = meta.slot;
-        let failed = |what| StopReason::Restore { slot, what };
         let outcome = Arc::new(OnceLock::new());
         let mut verified = Verified {
             pieces_rx,
@@ -178,12 +175,13 @@ impl Untyped {
         let failure = move || outcome.get().copied().and_then(Result::err);
 
         let bytes = stream::poll_fn(move |cx| verified.poll_next(cx)).boxed();
-        let opened = self.inbox.drive(image::open(bytes, meta)).await.map_err(failed)?;
+        let opened =
+            self.inbox.drive(image::open(bytes, meta)).await.map_err(not_restored(slot))?;
         let bounds = self.dedup.table().bounds();
         let Some((head, state)) = opened.ok().filter(|(head, _)| head.table(bounds).is_ok()) else {
             return Ok(CopyEvent::Failed(failure().unwrap_or(CopyFailure::Corrupt)));
         };
-        head.check_level(self.machine.level()).map_err(|error| failed(error.to_string()))?;
+        head.check_level(self.machine.level()).map_err(not_restored(slot))?;
 
         // A state that is ahead of its log lacks only the head.
         self.await_sync().await?;
@@ -196,11 +194,11 @@ impl Untyped {
 
             self.machine.expect_image_at(head.level.machine);
             let written = self.inbox.drive(overwrite(&mut *self.machine, slot, state)).await;
-            let written = written.map_err(failed)?;
+            let written = written.map_err(not_restored(slot))?;
             if let Some(failure) = failure() {
                 return Ok(CopyEvent::Failed(failure));
             }
-            written.map_err(|error| failed(error.to_string()))?;
+            written.map_err(not_restored(slot))?;
         }
 
         self.sync_copy(slot.max(self.included)).await?;
@@ -213,7 +211,7 @@ impl Untyped {
         meta: &SnapshotMeta,
         image: Image,
     ) -> Result<Image, StopReason> {
-        let failed = |what| StopReason::Restore { slot: meta.slot, what };
+        let slot = meta.slot;
         let machine = &mut *self.machine;
         let writing = async {
             let (head, state) = image::open(image.0, meta).await?;
@@ -221,8 +219,8 @@ impl Untyped {
             machine.expect_image_at(head.level.machine);
             overwrite(machine, meta.slot, state).await.map(|()| head)
         };
-        let written = self.inbox.drive(writing).await.map_err(failed)?;
-        let head = written.map_err(|error| failed(error.to_string()))?;
+        let written = self.inbox.drive(writing).await.map_err(not_restored(slot))?;
+        let head = written.map_err(not_restored(slot))?;
 
         self.sync_copy(meta.slot).await?;
         Ok(Image(stream::iter([Ok(head.encode())]).boxed()))
@@ -230,7 +228,7 @@ impl Untyped {
 
     async fn sync_copy(&mut self, slot: Slot) -> Result<(), StopReason> {
         let synced = self.inbox.drive(sync_restored(&mut *self.machine, slot)).await;
-        let synced = synced.map_err(|what| StopReason::Restore { slot, what })?;
+        let synced = synced.map_err(not_restored(slot))?;
         synced.map_err(|error| StopReason::SyncState { slot, error: error.into() })?;
         self.included = slot;
         Ok(())
@@ -265,7 +263,7 @@ impl Untyped {
         let mark =
             self.images.mark.as_ref().expect("only a state with a mark is replaced in place");
         let written = self.inbox.drive((mark.write)(slot.map(|slot| slot.max(mark.floor)))).await;
-        written.and_then(|result| result.map_err(|error| error.to_string())).map_err(|cause| {
+        written.map_err(io::Error::other).flatten().map_err(|cause| {
             let what = format!("cannot record whether the state is complete: {cause}");
             StopReason::Restore { slot: self.applied, what }
         })

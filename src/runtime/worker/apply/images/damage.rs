@@ -117,7 +117,7 @@ impl<M: StateMachine> Applier<M> {
         opening: impl Future<Output = io::Result<M>>,
     ) -> Result<M, StopReason> {
         let opened = self.inbox.drive(opening).await;
-        opened.and_then(|opened| opened.map_err(|error| error.to_string())).map_err(|cause| {
+        opened.map_err(io::Error::other).flatten().map_err(|cause| {
             let what = format!("cannot replace the damaged files: {cause}");
             StopReason::Restore { slot: self.applied, what }
         })

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use paxos_core::ids::Slot;
 
 use super::Untyped;
-use crate::equal_states::visibility::Use;
+use crate::equal_states::visibility::{Refusal, Use};
 use crate::runtime::mailbox::WorkerEvent;
 use crate::runtime::mailbox::copies::CopyEvent;
 
@@ -25,9 +25,9 @@ impl Untyped {
 
         for KeptSlot { cut, slot, count } in due {
             let opened = if slot != applied {
-                Err(format!("a peer's copy has replaced the state of {slot}"))
+                Err(Refusal::Replaced.into())
             } else if let Some(refusal) = self.inbox.shared.visibility.refusal(Use::Snapshot) {
-                Err(refusal.to_string())
+                Err(refusal.into())
             } else {
                 self.open_views(count, Bytes::new()).await
             };

@@ -44,6 +44,11 @@ impl Images {
     }
 }
 
+/// Returns a function that turns an error into the reason to stop.
+pub(super) fn not_restored<E: ToString>(slot: Slot) -> impl Fn(E) -> StopReason {
+    move |error| StopReason::Restore { slot, what: error.to_string() }
+}
+
 /// Restores the state machine from an image, unless it already includes it, and returns the image's
 /// session state. Rule U2.
 pub(crate) async fn restore_image(
@@ -116,7 +121,7 @@ impl Untyped {
     ) -> Result<(), StopReason> {
         let slot = meta.slot;
         let restored = self.try_restore(meta, image).await?;
-        restored.map_err(|error| StopReason::Restore { slot, what: error.to_string() })
+        restored.map_err(not_restored(slot))
     }
 
     /// The inner error means that the image or the state machine has failed, and that nothing else has changed.
@@ -134,14 +139,14 @@ impl Untyped {
                 image = Box::pin(self.overwrite_from(&meta, image)).await?;
             }
 
-            let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
             let restored = restore_image(&mut *self.machine, self.included, &meta, image, bounds);
-            let session_state = match self.inbox.drive(restored).await.map_err(failed)? {
-                Ok(session_state) => session_state,
-                Err(error) => return Ok(Err(error)),
-            };
-            self.dedup.restore(session_state).map_err(|error| failed(error.to_string()))?;
+            let session_state =
+                match self.inbox.drive(restored).await.map_err(not_restored(slot))? {
+                    Ok(session_state) => session_state,
+                    Err(error) => return Ok(Err(error)),
+                };
+            self.dedup.restore(session_state).map_err(not_restored(slot))?;
             self.inbox.shared.set_level(self.dedup.level());
             let replaced = core::mem::replace(&mut self.applied, slot);
             // The restored state includes the skipped slots.

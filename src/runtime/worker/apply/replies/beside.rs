@@ -92,7 +92,7 @@ impl<A> Callers<A> {
         self.waiting -= 1;
         self.shared.admission.release(caller.bucket, 1);
 
-        let is_refused = self.shared.visibility.refuses(Use::Read);
+        let is_refused = self.shared.visibility.refuses(Use::Reply);
         let answer = if is_refused { Err(Rejection::Diverged) } else { answer };
         // The caller may have stopped waiting.
         let _ = caller.reply_tx.send(answer.map_err(ClientError::Rejected));

@@ -167,8 +167,8 @@ impl<M: StateMachine> Applier<M> {
         let shared = Arc::clone(&self.inbox.shared);
         // A refusal leaves them held. `ReplyNotKept` would claim an effect that a skip may have
         // undone, and after the repair their callers retry and get the right reply.
-        let Visible::Through(last) = shared.visibility.decide(Use::Reply) else { return };
-        let through = last.min(self.applied);
+        let Visible::Through(limit) = shared.visibility.decide(Use::Reply) else { return };
+        let through = limit.min(self.applied);
         let mut held = self.machine.held.0.take().unwrap_or_default();
         let count = held.partition_point(|(_, outcome)| outcome.slot <= through);
         let mut list = shared.wait_list();
@@ -176,7 +176,7 @@ impl<M: StateMachine> Applier<M> {
             self.deliver(&mut list, &command, outcome);
         }
 
-        self.machine.held.0 = Some(held).filter(|_| last < Slot::MAX);
+        self.machine.held.0 = (limit < Slot::MAX).then_some(held);
         list.waiters.settle(through);
         self.finish_delivery(&mut list);
     }

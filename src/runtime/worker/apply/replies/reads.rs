@@ -71,7 +71,7 @@ impl<M: StateMachine> Applier<M> {
         let shared = &self.inbox.shared;
         match read.waiter {
             Waiter::Query(ref query) => {
-                if !query.is_gone() && !shared.visibility.refuses(Use::Read) {
+                if !query.is_gone() && !shared.visibility.refuses(Use::Reply) {
                     return Some(read);
                 }
                 shared.reject(read, ClientError::Rejected(Rejection::Diverged));
@@ -113,7 +113,7 @@ impl<M: StateMachine> Applier<M> {
 
         let refusal = Err(ClientError::Rejected(Rejection::Diverged));
         let answer =
-            if self.inbox.shared.visibility.refuses(Use::Read) { refusal } else { answered };
+            if self.inbox.shared.visibility.refuses(Use::Reply) { refusal } else { answered };
         let ended = self.inbox.clock.now();
         self.inbox.shared.meters.apply_time.on_query(began, ended);
         let is_slice_over = self.inbox.is_slice_over(ended);

@@ -34,7 +34,7 @@ pub(crate) enum Tally {
     /// Nothing new.
     Open,
     Agreed,
-    /// Most voters have one other digest, so they may have answered from it.
+    /// Most voters may stand behind one other digest, so it may have been answered from.
     Outvoted,
 }
 
@@ -68,13 +68,23 @@ fn may_vouch(facts: &Facts, slot: Slot) -> bool {
 }
 
 impl Agreement {
-    /// Takes the digest of tables that are durable. Call [`Agreement::take_own`] next.
-    pub(crate) fn on_own(&mut self, slot: Slot, digest: TablesDigest) {
+    /// Takes the digest of tables that are durable. Call [`Agreement::take_own`] next, unless the
+    /// tables are outvoted.
+    pub(crate) fn on_own(&mut self, slot: Slot, digest: TablesDigest) -> Tally {
+        // A answers a slot while B and C abstain. They get a copy from before that slot, and compute
+        // it otherwise. Their abstentions were votes for A's digest, so they must not agree on theirs.
+        let mut theirs = self.peers.values().filter_map(|peer| peer.digests.get(&slot)).peekable();
+        let has_voted = slot <= self.abstained && digest.is_some() && theirs.peek().is_some();
+        if has_voted && theirs.all(|theirs| *theirs != digest) {
+            return Tally::Outvoted;
+        }
+
         self.has_unsent = true;
         insert(&mut self.own, slot, digest);
         for peer in self.peers.values_mut() {
             peer.differs = peer.digests.get(&slot).map_or(peer.differs, |theirs| *theirs != digest);
         }
+        Tally::Open
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -220,5 +230,21 @@ mod tests {
         assert_eq!(agreed(3, &[(3, 2, Some(8)), (2, 2, None)]), 0);
         assert_eq!(agreed(3, &[(3, 2, None)]), 0);
         assert_eq!(agreed(3, &[(3, 2, None), (2, 2, None)]), 2);
+    }
+
+    #[test]
+    fn repaired_voter_is_bound_by_its_abstention() {
+        let replayed = |slot, digest| {
+            let mut agreement = Agreement::default();
+            agreement.on_peer(ReplicaId::new(2), Slot::new(2), Some(7));
+            assert_eq!(agreement.take_abstention(|| true), Some(Slot::new(2)));
+            agreement.on_peer(ReplicaId::new(2), Slot::new(3), Some(7));
+            agreement.on_own(Slot::new(slot), digest)
+        };
+
+        assert_eq!(replayed(2, Some(8)), Tally::Outvoted);
+        for (slot, digest) in [(2, Some(7)), (2, None), (1, Some(8)), (3, Some(8))] {
+            assert_eq!(replayed(slot, digest), Tally::Open);
+        }
     }
 }

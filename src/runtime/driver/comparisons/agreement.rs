@@ -61,6 +61,19 @@ fn release_held(env: &Env) {
     env.apply_tx.send(ApplyMsg::Read(Slot::ZERO, Vec::new()));
 }
 
+fn act_on(env: &Env, slot: Slot, tally: Tally) {
+    match tally {
+        Tally::Open => {}
+        Tally::Agreed => release_held(env),
+        // A and B have answered a command that C has refused. B is upgraded, and the next command
+        // parts it from A. With three states and one vote each, the verdict could keep C's.
+        Tally::Outvoted => {
+            let cause = format!("most voters have computed {slot} otherwise, under another build");
+            env.withdraw_state(&cause, AuditStatus::on_outvoted);
+        }
+    }
+}
+
 /// Takes an audit's confirmation as an agreement.
 pub(super) fn on_confirmed(env: &Env, slot: Slot) {
     if env.shared.skips().is_some() {
@@ -71,7 +84,7 @@ pub(super) fn on_confirmed(env: &Env, slot: Slot) {
 
 impl Comparisons {
     pub(crate) fn on_own_tables(&mut self, deps: &mut Deps<'_>, slot: Slot, digest: TablesDigest) {
-        self.agreement.on_own(slot, digest);
+        act_on(deps.env, slot, self.agreement.on_own(slot, digest));
         self.tend_agreement(deps);
     }
 
@@ -133,16 +146,7 @@ impl Comparisons {
         let voters = membership.voters().iter().map(|voter| voter.id).collect();
         let electorate = Electorate { own: deps.env.id, replica: deps.replica, membership, voters };
         let visibility = &deps.env.shared.visibility;
-        match visibility.change(|facts| self.agreement.judge(slot, &electorate, facts)) {
-            Tally::Open => {}
-            Tally::Agreed => release_held(deps.env),
-            // A and B have answered a command that C has refused. B is upgraded, and the next command
-            // parts it from A. With three states and one vote each, the verdict could keep C's.
-            Tally::Outvoted => {
-                let cause =
-                    format!("most voters have computed {slot} otherwise, under another build");
-                deps.env.withdraw_state(&cause, AuditStatus::on_outvoted);
-            }
-        }
+        let tally = visibility.change(|facts| self.agreement.judge(slot, &electorate, facts));
+        act_on(deps.env, slot, tally);
     }
 }

@@ -40,7 +40,15 @@ struct Shown {
 
 /// Is complete if the nodes have shown reads and events, and the cluster serves at the end.
 pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
-    let nodes = Some(site.shuffled(rng)).filter(|nodes| nodes.len() >= 3)?;
+    // Only the voters' builds count, so they differ from the first restart to the last.
+    let (mut nodes, observers): (Vec<_>, Vec<_>) = site.shuffled(rng).into_iter().partition(votes);
+    if nodes.len() < 3 {
+        return None;
+    }
+    for observer in observers {
+        let between = rng.between(1, nodes.len() as u64 - 1);
+        nodes.insert(between as usize, observer);
+    }
     let disturbance = site.disturb();
     timers::expect_wrong_tables(true);
 
@@ -64,6 +72,11 @@ pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
     let shown = shown.lock();
     check(site, &shown, kept);
     Some(!shown.reads.is_empty() && shown.feeds.iter().any(|events| !events.is_empty()))
+}
+
+fn votes(node: &&Node) -> bool {
+    node.seen()
+        .is_some_and(|seen| seen.membership.voters().iter().any(|voter| voter.id == seen.replica))
 }
 
 async fn upgrade(site: &Site, nodes: &[&Node], do_builds_differ: &Cell<bool>, rng: &mut Rng) {

@@ -97,8 +97,8 @@ impl Voters for Group {
     }
 }
 
-fn digest_of(effects: &[u8]) -> TablesDigest {
-    Some(effects.iter().fold(1, |digest, effect| digest * 3 + u128::from(*effect)))
+fn digest_of(effects: &[u8]) -> u128 {
+    effects.iter().fold(1, |digest, effect| digest * 3 + u128::from(*effect))
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -150,12 +150,14 @@ impl Rollout {
 
         let mut others = Vec::new();
         self.world.list_steps(&mut others);
-        others.retain(|step| match step {
-            world::Step::Audit(running, _) => self.world.is_quorum(running),
-            world::Step::Restart { id, release, .. } => {
+        others.retain(|step| {
+            if let world::Step::Audit(running, _) = step {
+                self.world.is_quorum(running)
+            } else if let world::Step::Restart { id, release, .. } = step {
                 !self.has_ended() || *release == self.world.nodes[id].release
+            } else {
+                matches!(step, world::Step::Record(_) | world::Step::Trim)
             }
-            other => matches!(other, world::Step::Record(_) | world::Step::Trim),
         });
         steps.extend(others.into_iter().map(Step::Other));
     }
@@ -165,7 +167,7 @@ impl Rollout {
         match step {
             Step::Command(_) => next.world.left.spend(&world::Step::Command)?,
             Step::Exchange { .. } => {
-                next.world.left.steps = next.world.left.steps.checked_sub(1)?
+                next.world.left.steps = next.world.left.steps.checked_sub(1)?;
             }
             Step::Other(step) => next.world.left.spend(step)?,
         }
@@ -301,7 +303,9 @@ impl Rollout {
                 if list == index {
                     side.facts.on_changed(slot);
                 }
-                side.agreement.on_own(slot, digest_of(effects));
+                let tally = side.agreement.on_own(slot, Some(digest_of(effects)));
+                self.act_on(id, tally);
+                let side = self.side(id);
                 side.sent.extend(side.agreement.take_own(&side.facts));
             }
         }
@@ -311,7 +315,12 @@ impl Rollout {
         let side = self.side(id);
         let differing = side.differing().collect::<Vec<_>>();
         side.has_heard_majority |= matches!(differing[..], [one, other] if one == other);
-        if side.agreement.judge(slot, &Group(id), &mut side.facts) == Tally::Outvoted {
+        let tally = side.agreement.judge(slot, &Group(id), &mut side.facts);
+        self.act_on(id, tally);
+    }
+
+    fn act_on(&mut self, id: ReplicaId, tally: Tally) {
+        if tally == Tally::Outvoted {
             let status = &mut self.world.node(id).status;
             status.on_outvoted("");
             let audit = status.facts();

@@ -44,7 +44,8 @@ fn node_modules_import_only_from_lower_layers() {
         let own = rank_of(&modules, &path.replace('/', "::"));
         let own = own.unwrap_or_else(|| panic!("ARCHITECTURE.md lacks the module of {path}"));
         for (number, line) in source.code() {
-            for imported in line.split("crate::").skip(1) {
+            // A restricted visibility imports nothing.
+            for imported in line.replace("pub(in crate::", "").split("crate::").skip(1) {
                 // A path that names no layer would escape the check.
                 let is_module = imported.trim_start_matches('{').starts_with(char::is_lowercase);
                 let rank = rank_of(&modules, imported);

@@ -125,7 +125,7 @@ fn end_of_a_rollout_releases_no_reply_that_the_others_have_computed_otherwise() 
 
         let finishing = async {
             sleep(BEFORE_THE_AUDIT).await;
-            kill(&cluster, &[0, 1]).await;
+            tokio::join!(cluster.stop(0), cluster.stop(1));
             try_join_all((0..2).map(|index| cluster.open_tables::<Register<2>>(index))).await
         };
         let (reply, others) = tokio::join!(edited.execute("Ada".to_owned()), finishing);

@@ -136,7 +136,9 @@ impl Agreement {
         };
 
         let unknown = Peer::default();
-        let (mut agreeing, mut abstaining, mut is_opposed) = (Vec::new(), Vec::new(), false);
+        let mut agreeing = Vec::new();
+        let mut abstaining = Vec::new();
+        let mut is_opposed = false;
         for &id in voters.all() {
             let peer = self.peers.get(&id).unwrap_or(&unknown);
             match peer.digests.get(&slot) {

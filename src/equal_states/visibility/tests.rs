@@ -57,7 +57,9 @@ const ALONE: [(Change, &str); 16] = [
 /// Asks through the short cut for facts that need no guard.
 fn row(changes: &[Change]) -> String {
     let visibility = Visibility::default();
-    changes.iter().for_each(|change| visibility.change(change));
+    for change in changes {
+        visibility.change(change);
+    }
     let letter = |usage| match visibility.decide(usage) {
         Visible::ALL => ".".to_owned(),
         Visible::Through(slot) => slot.number().to_string(),

@@ -60,7 +60,7 @@ struct Candidate<'a> {
     id: ReplicaId,
     report: &'a Report,
     state: &'a Fingerprint,
-    /// The number of reports that do not differ from this one. Outvoted ones count as one.
+    /// The number of reports that do not differ from this one.
     support: usize,
     /// Whether a state that differs has a confirmation or an answered command that this one lacks.
     is_outdated: bool,
@@ -113,12 +113,6 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
                 is_earlier && !other.has_lost() && state.differs_from(theirs)
             });
 
-        // Observers could otherwise make tables that most voters have outvoted the majority, and
-        // the dispute would need an operator. Rule H28.
-        let is_outvoted = electorate.subject == Subject::Tables
-            && agreeing().all(|(_, other, _)| other.is_outdated)
-            && states().any(|(_, other, _)| !other.is_outdated);
-
         // An earlier release cannot tell a suspension from a lost verdict.
         let is_suspended = report.evidence.map_or(has_dispute, |own| own.is_suspended);
         let evidence = report.evidence.unwrap_or_default();
@@ -126,7 +120,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Vec<Ca
             id,
             report,
             state,
-            support: if is_outvoted { 1 } else { agreeing().count() },
+            support: agreeing().count(),
             is_outdated: false,
             is_lossy: is_lossy || is_partial,
             is_partial,

@@ -134,7 +134,9 @@ async fn keep_looking(site: &Site, node: &Node, shown: &Arc<Mutex<Shown>>, mut r
     let kind = site.setup.layout.kind_of(MAIN).expect("the step needs a main group");
     loop {
         sleep(PAUSE_MAX / 8).await;
-        let (program, shown, rng) = (Arc::clone(&site.program), Arc::clone(shown), rng.fork());
+        let program = Arc::clone(&site.program);
+        let shown = Arc::clone(shown);
+        let rng = rng.fork();
         let look = move |host: Arc<HostService>| async move {
             let client = program.local(&host, MAIN, kind).await.ok()?;
             let group = client.followed()?;

@@ -225,13 +225,13 @@ fn outdated_state_and_a_joiner_wait_for_the_absent_voter() {
 }
 
 #[test]
-fn observers_do_not_make_outvoted_tables_the_majority() {
+fn outvoted_tables_replace_none_although_observers_share_them() {
     let suspended = Evidence { is_suspended: true, ..Evidence::default() };
     let outvoted = Report { is_outdated: true, ..with(suspended, confirmed(&[1], 200)) };
     let answered = confirmed(&[1], 100);
     let reports = [answered.clone(), answered, outvoted.clone(), outvoted.clone(), outvoted];
 
-    assert_eq!(kept_of(Subject::Tables, 5, &reports), [1, 2]);
+    assert!(kept_of(Subject::Tables, 5, &reports).is_empty());
 }
 
 #[test]

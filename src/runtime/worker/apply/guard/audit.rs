@@ -70,7 +70,8 @@ impl Untyped {
         let shared = &self.inbox.shared;
         let dir = AuditDir::of(&options.data_dir, group);
         let restored = self.applied.max(self.included);
-        let (problems, visibility) = (shared.problems.clone(), Arc::clone(&shared.visibility));
+        let problems = shared.problems.clone();
+        let visibility = Arc::clone(&shared.visibility);
         let audit = SharedAudit::load(options, group, subject, restored, cpu, problems, visibility);
         shared.init_audit(Arc::clone(&audit));
         replayable.observe(&audit);

@@ -66,7 +66,11 @@ impl<'a> Repairs<'a> {
     /// Applies a remedy for the problem `text` of `node`. Returns false if that changed nothing.
     pub(super) async fn apply(&mut self, remedy: Remedy, node: &Node, text: &str) -> bool {
         let site = self.site;
-        if remedy.costs_writes() && !self.has_cause_for(remedy) {
+        // Choosing a state that most voters have not outvoted must cost no write.
+        let is_harmless = remedy == Remedy::KeepState
+            && site.has_begun(Action::ForgottenLevel)
+            && !text.contains("most voters have computed");
+        if remedy.costs_writes() && !is_harmless && !self.has_cause_for(remedy) {
             return false;
         }
 

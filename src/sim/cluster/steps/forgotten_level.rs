@@ -41,7 +41,8 @@ struct Shown {
 /// Is complete if the nodes have shown reads and events, and the cluster serves at the end.
 pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
     // Only the voters' builds count, so they differ from the first restart to the last.
-    let (mut nodes, observers): (Vec<_>, Vec<_>) = site.shuffled(rng).into_iter().partition(votes);
+    let (mut nodes, observers): (Vec<_>, Vec<_>) =
+        site.shuffled(rng).into_iter().partition(|node| votes(node));
     if nodes.len() < 3 {
         return None;
     }
@@ -74,7 +75,7 @@ pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
     Some(!shown.reads.is_empty() && shown.feeds.iter().any(|events| !events.is_empty()))
 }
 
-fn votes(node: &&Node) -> bool {
+fn votes(node: &Node) -> bool {
     node.seen()
         .is_some_and(|seen| seen.membership.voters().iter().any(|voter| voter.id == seen.replica))
 }

@@ -88,6 +88,7 @@ impl Counts {
             self.udp_sends.zip(earlier.udp_sends).map(|(now, then)| now.saturating_sub(then));
 
         (commands > 0.0 && batches > 0.0).then(|| Costs {
+            commands: commands as u64,
             commands_per_batch: commands / batches,
             syncs_per_command: syncs / commands,
             sync_us: increase(|counts| counts.sync_nanos) / syncs.max(1.0) / 1e3,

@@ -35,6 +35,8 @@ pub struct Measurement {
     pub errors: u64,
     /// One of the first errors.
     pub error: Option<String>,
+    /// The longest wait of a call that failed after the warm-up. The latencies leave those out.
+    pub longest_failure_us: Option<f64>,
     /// The requests skipped because of [`Load::in_flight_max`], including those of the warm-up.
     pub unsent: u64,
     /// The median and p99 of an open loop's own send delay, which is included in the latencies.
@@ -66,6 +68,8 @@ impl Measurement {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Costs {
+    /// The commands that were proposed in the measurement time, including those of other clients.
+    pub commands: u64,
     /// The mean number of commands in a slot.
     pub commands_per_batch: f64,
     /// Log writes, each of which ends in an fsync on a disk.

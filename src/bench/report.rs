@@ -18,7 +18,7 @@ const COLUMNS: [(&str, &str); 17] = [
     ("p90 us", "90th percentile latency"),
     ("p99 us", "99th percentile latency"),
     ("p99.9 us", "99.9th percentile latency"),
-    ("max us", "maximum latency"),
+    ("max us", "longest wait, including those of failed requests"),
     ("batch", "mean commands per log slot"),
     ("syncs/cmd", "fsyncs per command, over all nodes"),
     ("bytes/cmd", "bytes sent between nodes per command"),
@@ -223,6 +223,9 @@ fn lines(measurement: &Measurement) -> Vec<[String; COLUMNS.len()]> {
     let cost = |of: fn(Costs) -> f64, digits| number(measurement.costs.map(of), digits);
     let line = |kind: &str, rate: f64, latency: Option<Latency>| {
         let micros = |of: fn(Latency) -> f64| number(latency.map(of), 1);
+        // A failed call does not say whether it was a write or a read, so both lines show it.
+        let longest =
+            latency.iter().map(|latency| latency.max).chain(measurement.longest_failure_us);
         [
             measurement.clients.to_string(),
             number(measurement.rate, 0),
@@ -232,7 +235,7 @@ fn lines(measurement: &Measurement) -> Vec<[String; COLUMNS.len()]> {
             micros(|latency| latency.p90),
             micros(|latency| latency.p99),
             micros(|latency| latency.p999),
-            micros(|latency| latency.max),
+            number(longest.reduce(f64::max), 1),
             cost(|costs| costs.commands_per_batch, 1),
             cost(|costs| costs.syncs_per_command, 4),
             cost(|costs| costs.wire_bytes_per_command, 0),
@@ -273,6 +276,9 @@ fn notes(measurement: &Measurement) -> Vec<String> {
     if *unsent > 0 {
         notes.push(format!("{unsent} requests were not sent because too many were in flight"));
     }
+    if let Some(micros) = measurement.longest_failure_us {
+        notes.push(format!("the longest wait of a failed request was {:.1} ms", micros / 1e3));
+    }
     if let Some(error) = error {
         let error = error.replace(char::is_control, " ");
         notes.push(format!("{errors} requests failed, the first with: {error}"));
@@ -292,4 +298,31 @@ fn longest_answer(measurement: &Measurement, delays: &Delays) -> String {
          frames dropped, {frames_held} held, {retransmissions} retransmissions, {values_fetched} \
          values fetched, {snapshots} snapshots"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longest_wait_is_that_of_an_answer_or_of_a_failure() {
+        for (answer, failure, shown) in [
+            (Some(7.0), None, "7.0"),
+            (Some(7.0), Some(3.0), "7.0"),
+            (Some(7.0), Some(5e6), "5000000.0"),
+            (None, Some(5e6), "5000000.0"),
+            (None, None, NOTHING),
+        ] {
+            let measurement = Measurement {
+                writes: answer.map(|max| Latency { max, ..Latency::default() }),
+                longest_failure_us: failure,
+                ..Measurement::default()
+            };
+            let report = Report::new("", [&measurement]);
+
+            let column = report.columns().iter().find(|column| column.name == "max us");
+            assert_eq!(column.map(|column| column.cells[0].as_str()), Some(shown));
+            assert_eq!(report.to_string().contains("failed request was"), failure.is_some());
+        }
+    }
 }

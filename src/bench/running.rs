@@ -77,6 +77,7 @@ impl Running {
             timeline: counted.timeline.finish(duration),
             errors: counted.errors,
             error: counted.error,
+            longest_failure_us: counted.longest_failure.map(|wait| wait.as_secs_f64() * 1e6),
             unsent: counted.unsent,
             late_us: late.map(|late| (late.quantile(0.5), late.quantile(0.99))),
             costs,

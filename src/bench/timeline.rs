@@ -16,7 +16,7 @@ pub struct Interval {
     pub answers_per_second: f64,
     /// Their mean latency, if there were any.
     pub mean_us: Option<f64>,
-    /// Their longest latency. The last interval also covers all later answers.
+    /// The longest wait, of failed calls too. The last interval also covers all that end later.
     pub max_us: Option<f64>,
 }
 
@@ -40,7 +40,7 @@ impl Default for Timeline {
 }
 
 impl Timeline {
-    /// Records answers that arrived `at` this time after the warm-up.
+    /// Records answers that arrived `at` this time after the warm-up. A failed call has none.
     pub(super) fn record(&mut self, at: Duration, latency: Duration, times: u32) {
         self.add(at, Answers { count: times.into(), sum: latency * times, max: Some(latency) });
     }

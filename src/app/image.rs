@@ -31,7 +31,16 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 }
 
 pub(crate) fn encode<A: App>(state: &A, clock: LogClock) -> io::Result<Vec<u8>> {
-    let mut image = MAGIC.to_vec();
+    encode_into(Vec::new(), state, clock)
+}
+
+/// Like [`encode`], into the memory of an empty buffer.
+pub(super) fn encode_into<A: App>(
+    mut image: Vec<u8>,
+    state: &A,
+    clock: LogClock,
+) -> io::Result<Vec<u8>> {
+    image.put_slice(&MAGIC);
     image.put_u16_le(VERSION);
     image.put_u64_le(clock.millis());
     cbor::append(state, NESTING_MAX, &mut image).map_err(invalid)?;

@@ -14,7 +14,7 @@ use super::image::NESTING_MAX;
 use super::record::LiveState;
 use super::upkeep::Urgency;
 use crate::equal_states::audit::{
-    Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection,
+    Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, StringHash,
 };
 use crate::runtime::worker::thread::on_thread;
 use crate::types::codec::CodecError;
@@ -27,7 +27,11 @@ const COPY_BYTES: usize = 64 << 10;
 const COPIES_MAX: usize = 32;
 
 impl<A: App> Inspect for LiveState<A> {
-    fn inspect(&self, depth: Depth) -> BoxFuture<'static, io::Result<Inspection>> {
+    fn inspect(
+        &self,
+        depth: Depth,
+        strings: StringHash,
+    ) -> BoxFuture<'static, io::Result<Inspection>> {
         let state = Arc::clone(&self.state);
         let upkeep = Arc::clone(&self.upkeep);
         let urgency = if depth == Depth::Quick { self.urgency } else { Urgency::Awaited };
@@ -35,7 +39,7 @@ impl<A: App> Inspect for LiveState<A> {
             let began = cpu_time();
             let state = state.read().unwrap_or_else(PoisonError::into_inner);
             let explicit = state.digest().map(|digest| digest.0);
-            let hash = || fingerprint(&*state, explicit, depth);
+            let hash = || fingerprint(&*state, explicit, depth, strings);
             // The cost of an app's own digest says nothing about that of a pass.
             let hashed = if explicit.is_some() { hash() } else { upkeep.run(urgency, hash).0 };
             let (fingerprint, paths) = hashed.map_err(io::Error::other)?;
@@ -68,20 +72,33 @@ fn fingerprint<T: Serialize + DeserializeOwned + 'static>(
     state: &T,
     explicit: Option<u128>,
     depth: Depth,
+    strings: StringHash,
 ) -> Result<(Fingerprint, Vec<String>), CodecError> {
     let (fingerprint, paths) = match (explicit, depth) {
-        (None, Depth::Quick) => summarize(fields::of(state, NESTING_MAX)?),
+        (None, Depth::Quick) => summarize_with(state, strings)?,
         (None, Depth::Thorough | Depth::Replay) => summarize_restored::<T>(&encode(state)?)?,
         (Some(_), Depth::Quick) => Default::default(),
         (Some(_), Depth::Thorough | Depth::Replay) => {
-            let schema = summarize(fields::of(state, NESTING_MAX)?).0.schema;
+            let schema = summarize(state)?.0.schema;
             (Fingerprint { schema, ..Fingerprint::default() }, Vec::new())
         }
     };
     Ok((Fingerprint { program: program::<T>(), explicit, ..fingerprint }, paths))
 }
 
-pub(super) fn summarize(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
+/// Hashes a state as every release does.
+pub(super) fn summarize<T: Serialize>(state: &T) -> Result<(Fingerprint, Vec<String>), CodecError> {
+    summarize_with(state, StringHash::Chained)
+}
+
+fn summarize_with<T: Serialize>(
+    state: &T,
+    strings: StringHash,
+) -> Result<(Fingerprint, Vec<String>), CodecError> {
+    fields::of(state, strings, NESTING_MAX).map(fingerprint_of)
+}
+
+fn fingerprint_of(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
     let schema = fields.iter().map(|field| field.schema).reduce(u64::wrapping_add);
     let digest = |field: fields::Field| {
         let portable = Some(field.hashes.portable);
@@ -97,13 +114,13 @@ pub(super) fn summarize_restored<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<(Fingerprint, Vec<String>), CodecError> {
     let mut copy: Box<T> = cbor::decode::<T>(bytes, cbor::STORED_NESTING_MAX)?.into();
-    let (mut stable, paths) = summarize(fields::of(&*copy, NESTING_MAX)?);
+    let (mut stable, paths) = summarize(&*copy)?;
     for _ in 1..(COPY_BYTES / bytes.len().max(1)).clamp(2, COPIES_MAX) {
         let bytes = encode(&*copy)?;
         drop(copy);
         copy = cbor::decode::<T>(&bytes, cbor::STORED_NESTING_MAX)?.into();
 
-        let (next, _) = summarize(fields::of(&*copy, NESTING_MAX)?);
+        let (next, _) = summarize(&*copy)?;
         for field in &mut stable.fields {
             let again = next.fields.iter().find(|again| again.path == field.path);
             field.portable.take_if(|hash| again.and_then(|again| again.portable) != Some(*hash));

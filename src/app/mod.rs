@@ -13,6 +13,7 @@ mod read;
 pub(crate) mod record;
 mod replicated;
 mod reply;
+mod spare;
 mod upkeep;
 
 use std::time::SystemTime;

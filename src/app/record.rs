@@ -14,25 +14,33 @@ use paxos_env::thread;
 
 use super::image::{self, NESTING_MAX};
 use super::inspect::{cpu_time, encode, summarize, summarize_restored};
+use super::spare::Spare;
 use super::upkeep::{Upkeep, Urgency};
 use super::{App, Replicated, footprint};
 use crate::equal_states::audit::{Capture, Fingerprint, Measurement, Replayable};
+use crate::runtime::worker::thread::side_by_side;
 use crate::types::codec::CodecError;
-use crate::types::codec::cbor::{self, STORED_NESTING_MAX, diff, fields, loss};
+use crate::types::codec::cbor::{self, STORED_NESTING_MAX, diff, loss};
 use crate::types::codec::program::program;
 
 /// A stopping node tries to lock its state this often, since `apply` may never return.
 const LOCK_ATTEMPTS: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(1);
 
+#[cfg(any(test, feature = "sim"))]
 pub(crate) fn of<A: App>(state: &A) -> Result<Vec<u8>, CodecError> {
-    let (fingerprint, _) = summarize(fields::of(state, NESTING_MAX)?);
-    of_hashed(state, &fingerprint)
+    append_state(digests(state)?, state)
 }
 
-fn of_hashed<A: App>(state: &A, fingerprint: &Fingerprint) -> Result<Vec<u8>, CodecError> {
-    let mut record = postcard::to_vec(fingerprint).expect("a fingerprint is plain data");
-    cbor::append(state, NESTING_MAX, &mut record).map(|()| record)
+/// Returns the first part of a record. The previous release reads it after a rollback, so it cannot
+/// take the faster hash of a quick check.
+fn digests<A: App>(state: &A) -> Result<Vec<u8>, CodecError> {
+    let (fingerprint, _) = summarize(state)?;
+    Ok(postcard::to_vec(&fingerprint).expect("a fingerprint is plain data"))
+}
+
+fn append_state<A: App>(mut buffer: Vec<u8>, state: &A) -> Result<Vec<u8>, CodecError> {
+    cbor::append(state, NESTING_MAX, &mut buffer).map(|()| buffer)
 }
 
 /// Returns the path of a field in which `state` differs from a record of any release.
@@ -43,7 +51,7 @@ pub(crate) fn changed_field<A: App>(
 ) -> Result<Option<String>, CodecError> {
     let (recorded, stored) = postcard::take_from_bytes::<Fingerprint>(record)
         .map_err(|error| CodecError(format!("the record is unreadable: {error}")))?;
-    let (in_memory, paths) = summarize(fields::of(state, NESTING_MAX)?);
+    let (in_memory, paths) = summarize(state)?;
     if in_memory.fields == recorded.fields {
         return Ok(None);
     }
@@ -110,6 +118,7 @@ pub(super) struct LiveState<A> {
     pub(super) slot: Arc<AtomicU64>,
     pub(super) drop_fields: Vec<String>,
     pub(super) upkeep: Arc<Upkeep>,
+    pub(super) spare: Arc<Spare>,
     pub(super) urgency: Urgency,
 }
 
@@ -120,6 +129,7 @@ impl<A> LiveState<A> {
             slot: Arc::new(AtomicU64::new(self.slot.load(Ordering::Relaxed))),
             drop_fields: Vec::new(),
             upkeep: Arc::clone(&self.upkeep),
+            spare: Arc::clone(&self.spare),
             urgency: Urgency::Background,
         }
     }
@@ -152,15 +162,26 @@ impl<A: App> Replayable for LiveState<A> {
 
     fn capture(&self) -> io::Result<Capture> {
         let state = self.lock()?;
-        let (record, cost) = self.upkeep.run(self.urgency, || of(&*state));
-        Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
-    }
-
-    fn capture_hashed(&self, fingerprint: Fingerprint) -> io::Result<Capture> {
-        let state = self.lock()?;
-        let fingerprint = Fingerprint { program: None, ..fingerprint };
-        let (record, cost) = self.upkeep.run(self.urgency, || of_hashed(&*state, &fingerprint));
-        Ok(Capture { slot: self.slot(), record: record.map_err(io::Error::other)?, cost })
+        let hash = || digests(&*state);
+        let append = || append_state(self.spare.take(), &*state);
+        let ((digests, encoded), cost) = match self.urgency {
+            // Both only read the state, so commands need wait only for the longer one.
+            Urgency::Awaited => {
+                let ((digests, hashing), (encoded, encoding)) = side_by_side(
+                    || self.upkeep.run(self.urgency, hash),
+                    || self.upkeep.run(self.urgency, append),
+                );
+                ((digests, encoded), hashing + encoding)
+            }
+            // In one run, because each lowers the thread's priority further.
+            Urgency::Background => self.upkeep.run(self.urgency, || (hash(), append())),
+        };
+        Ok(Capture {
+            slot: self.slot(),
+            digests: digests.map_err(io::Error::other)?,
+            state: self.spare.lend(encoded.map_err(io::Error::other)?),
+            cost,
+        })
     }
 
     fn snapshot_cost(&self) -> Duration {

@@ -21,6 +21,7 @@ use paxos_core::ids::{LogClock, Slot};
 use tokio::sync::oneshot;
 
 use super::record::LiveState;
+use super::spare::Spare;
 use super::upkeep::{Upkeep, Urgency};
 use super::{Answer, App, Context, QueryHandler, Read, Reply, due_clock, image};
 use crate::equal_states::audit::{Pauses, StateAccess, Subject};
@@ -53,6 +54,7 @@ pub struct Replicated<A> {
     drop_fields: Vec<String>,
     pauses: Arc<Pauses>,
     upkeep: Arc<Upkeep>,
+    spare: Arc<Spare>,
 }
 
 impl<A: App> Replicated<A> {
@@ -69,6 +71,7 @@ impl<A: App> Replicated<A> {
             drop_fields: Vec::new(),
             pauses: Arc::default(),
             upkeep: Arc::default(),
+            spare: Arc::default(),
         }
     }
 
@@ -102,6 +105,11 @@ impl<A: App> Replicated<A> {
         state.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
+    #[cfg(test)]
+    pub(super) fn spare(&self) -> Arc<Spare> {
+        Arc::clone(&self.spare)
+    }
+
     /// Borrows the app's state.
     pub fn state(&self) -> impl Deref<Target = A> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
@@ -118,6 +126,7 @@ impl<A: App> Replicated<A> {
             slot: Arc::clone(&self.slot),
             drop_fields: self.drop_fields.clone(),
             upkeep: Arc::clone(&self.upkeep),
+            spare: Arc::clone(&self.spare),
             urgency: Urgency::Awaited,
         };
         let replayable = Arc::new(live());
@@ -216,24 +225,26 @@ impl<A: App> StateMachine for Replicated<A> {
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let clock = self.clock;
-        let upkeep = Arc::clone(&self.upkeep);
+        let spare = Arc::clone(&self.spare);
         if let Some(fork) = self.state().fork() {
             // Commands copy every part that they change for as long as the fork exists, so it ends
             // with this closure.
-            let encode = move || image::encode(&fork, clock);
-            return Ok(verified_stream::<A>(upkeep, Duration::ZERO, encode));
+            let encode = move || image::encode_into(spare.take(), &fork, clock);
+            return Ok(verified_stream(self, Duration::ZERO, encode));
         }
 
         let state = Arc::clone(&self.state);
+        let upkeep = Arc::clone(&self.upkeep);
         let encode = move || {
             let state = state.read().unwrap_or_else(PoisonError::into_inner);
-            let (image, cost) = upkeep.run(Urgency::Awaited, || image::encode(&*state, clock));
+            let encode = || image::encode_into(spare.take(), &*state, clock);
+            let (image, cost) = upkeep.run(Urgency::Awaited, encode);
             Ok((image?, cost))
         };
         let (image, cost) = on_thread(encode).await.map_err(SnapshotError::Io)?;
         self.pauses.on_serialized(image.len(), cost);
 
-        Ok(verified_stream::<A>(Arc::clone(&self.upkeep), cost, move || Ok(image)))
+        Ok(verified_stream(self, cost, move || Ok(image)))
     }
 
     async fn restore(&mut self, at: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
@@ -263,13 +274,15 @@ impl<A: App> StateMachine for Replicated<A> {
 /// meanwhile. The node discards what it has written if the stream fails. `spent` is the CPU time
 /// that the snapshot has taken so far.
 fn verified_stream<A: App>(
-    upkeep: Arc<Upkeep>,
+    machine: &Replicated<A>,
     spent: Duration,
     encode: impl FnOnce() -> io::Result<Vec<u8>> + Send + 'static,
 ) -> SnapshotStream {
     let (parts_tx, parts_rx) = oneshot::channel();
+    let upkeep = Arc::clone(&machine.upkeep);
+    let spare = Arc::clone(&machine.spare);
     let finish = move || {
-        let image = Bytes::from(encode()?);
+        let image = spare.lend(encode()?);
         // The node may have given up the snapshot.
         let _ = parts_tx.send(image::protect(&image));
         image::verify::<A>(&image)
@@ -279,6 +292,8 @@ fn verified_stream<A: App>(
     let failure = verdict.filter_map(|verdict| ready(verdict.err().map(Err)));
     // If no parts arrive, the verdict has the cause.
     let parts = stream::once(parts_rx).flat_map(|parts| stream::iter(parts.unwrap_or_default()));
+    let spare = Arc::clone(&machine.spare);
+    let parts = parts.inspect(move |part: &Bytes| spare.on_snapshot(part.len()));
     stream::select(failure, parts.flat_map(chunks)).boxed()
 }
 

@@ -177,7 +177,7 @@ macro_rules! with_state {
 type Hashed = (Fingerprint, Vec<String>);
 
 fn hash(state: &(impl Serialize + DeserializeOwned + 'static), depth: Depth) -> Hashed {
-    fingerprint(state, None, depth).unwrap()
+    fingerprint(state, None, depth, StringHash::Chained).unwrap()
 }
 
 fn difference(own: &Hashed, other: &Hashed) -> Option<String> {
@@ -282,4 +282,60 @@ fn digests_that_releases_compare_are_pinned() {
     let (fingerprint, _) = hash(&state, Depth::Quick);
     let words = fingerprint.fields.iter().flat_map(|it| [it.path, it.form, it.portable.unwrap()]);
     assert_eq!(words.chain(fingerprint.schema).fold(0, u64::wrapping_add), 0xda05_7474_1360_1e48);
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Strings {
+    texts: HashMap<String, String>,
+    bytes: Bytes,
+    number: u64,
+}
+
+fn hash_with_xxh3(state: &Strings, depth: Depth) -> Hashed {
+    fingerprint(state, None, depth, StringHash::Xxh3).unwrap()
+}
+
+#[test]
+fn xxh3_changes_only_the_quick_digests_of_strings_and_finds_any_changed_byte() {
+    for seed in 0..100 {
+        let mut rng = Rng::new(seed);
+        let len = rng.between(1, 2 << (seed % 12));
+        let text: Vec<_> = (0..len).map(|_| rng.between(0, 127) as u8).collect();
+        let mut changed = text.clone();
+        changed[rng.between(0, len - 1) as usize] ^= 1;
+        let state_of = |key: &[u8], value: &[u8], bytes: &[u8]| {
+            let [key, value] = [key, value].map(|text| String::from_utf8(text.to_vec()).unwrap());
+            let texts = [(key, value), (String::new(), "other".to_owned())].into();
+            Strings { texts, bytes: Bytes::copy_from_slice(bytes), number: seed }
+        };
+
+        let state = state_of(&text, &text, &text);
+        let quick = hash_with_xxh3(&state, Depth::Quick);
+        for (other, field) in [
+            (state_of(&text, &text, &text), None),
+            (state_of(&changed, &text, &text), Some("texts")),
+            (state_of(&text, &changed, &text), Some("texts")),
+            (state_of(&text, &text, &changed), Some("bytes")),
+        ] {
+            let other = hash_with_xxh3(&other, Depth::Quick);
+            assert_eq!(difference(&quick, &other).as_deref(), field, "seed {seed}");
+        }
+
+        let chained = hash(&state, Depth::Quick);
+        for ((own, other), path) in quick.0.fields.iter().zip(&chained.0.fields).zip(&quick.1) {
+            assert_eq!(own == other, path == "number", "seed {seed}: `{path}`");
+        }
+        if seed < 12 {
+            assert_eq!(hash_with_xxh3(&state, Depth::Thorough), hash(&state, Depth::Thorough));
+        }
+    }
+}
+
+#[test]
+fn digests_with_xxh3_are_pinned() {
+    let texts = [0, 3, 8, 16, 128, 240, 5000].map(|len| (len.to_string(), "x".repeat(len))).into();
+    let state = Strings { texts, bytes: vec![7; 2000].into(), number: 1 };
+    let (fingerprint, _) = hash_with_xxh3(&state, Depth::Quick);
+    let digests = fingerprint.fields.iter().map(|field| field.portable.unwrap());
+    assert_eq!(digests.fold(0, u64::wrapping_add), 0xdfed_6054_51ad_0f8d);
 }

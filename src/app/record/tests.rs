@@ -115,3 +115,32 @@ fn conversion_applies_to_the_record() {
     }
     assert_eq!([700, 7].map(|cents| change(Old { total: 7 }, New { cents })), ["", "cents"]);
 }
+
+/// The previous release reads these bytes after a rollback, and wrote them before the upgrade.
+#[test]
+fn record_from_two_threads_is_that_of_earlier_releases() {
+    let state = || State(Old { total: vec!["x".repeat(300), "y".to_owned()] });
+    let capture = Replicated::new(state()).state_access().replayable.capture().unwrap();
+    let record = [&capture.digests[..], &capture.state].concat();
+    assert_eq!(record, of(&state()).unwrap());
+    assert_eq!(crc32c::crc32c(&record), 0xca4b_051f);
+}
+
+#[tokio::test]
+async fn panic_in_either_pass_fails_the_record() {
+    #[derive(Deserialize)]
+    struct Panics(bool);
+
+    impl Serialize for Panics {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            assert!(core::any::type_name::<S>().contains("::fields::") != self.0, "on purpose");
+            serializer.serialize_unit()
+        }
+    }
+
+    for in_hash in [false, true] {
+        let state = Replicated::new(State(Panics(in_hash))).state_access().replayable;
+        let capture = crate::runtime::worker::thread::on_thread(move || state.capture()).await;
+        assert!(capture.unwrap_err().to_string().ends_with("panicked: on purpose"));
+    }
+}

@@ -16,6 +16,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 
@@ -45,7 +46,12 @@ pub(crate) struct Inspection {
 
 /// Reads a state machine's state between two batches.
 pub(crate) trait Inspect: Send + Sync {
-    fn inspect(&self, depth: Depth) -> BoxFuture<'static, io::Result<Inspection>>;
+    /// `strings` counts only in a quick check of an app.
+    fn inspect(
+        &self,
+        depth: Depth,
+        strings: StringHash,
+    ) -> BoxFuture<'static, io::Result<Inspection>>;
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Inspect>>;
     /// Serializes the state, for diagnosis.
@@ -56,9 +62,18 @@ pub(crate) trait Inspect: Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Capture {
     pub(crate) slot: Slot,
-    pub(crate) record: Vec<u8>,
+    /// The first part of the record.
+    pub(crate) digests: Vec<u8>,
+    /// The rest. Tables record no state.
+    pub(crate) state: Bytes,
     /// The CPU time that it took.
     pub(crate) cost: Duration,
+}
+
+impl Capture {
+    pub(crate) fn record_len(&self) -> usize {
+        self.digests.len() + self.state.len()
+    }
 }
 
 /// The estimated memory of a state and its image.
@@ -79,10 +94,6 @@ pub(crate) trait Replayable: Send + Sync {
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Replayable>>;
     fn capture(&self) -> io::Result<Capture>;
-    /// Like [`Replayable::capture`], given the result of a quick check of this very state.
-    fn capture_hashed(&self, _fingerprint: Fingerprint) -> io::Result<Capture> {
-        self.capture()
-    }
     /// Returns `None` if the state has more than `values_max` values. Any stack is enough.
     fn measure(&self, values_max: u64) -> Option<Measurement>;
     /// Returns the path of a field in which the state differs from a record.

@@ -352,4 +352,6 @@ impl Driver {
 }
 
 #[cfg(test)]
+pub(crate) use self::links::upgrade::EARLIER_REPLICA;
+#[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use paxos_core::ids::{ClusterId, ReplicaId, Slot, Time};
+use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_env::fs;
 use tokio::sync::Semaphore;
 
@@ -117,8 +117,6 @@ pub(crate) struct Recorder {
     files: RecordFiles,
     recorded: AtomicU64,
     restores: AtomicU64,
-    /// The time from which a check may make the scheduled record, until someone claims that.
-    offered_from: Mutex<Option<Time>>,
     /// Locked while a file is written.
     is_finished: Mutex<bool>,
 }
@@ -137,31 +135,7 @@ impl Recorder {
         let restores = AtomicU64::new(0);
         let state = Mutex::new(state);
         let is_finished = Mutex::new(false);
-        let offered_from = Mutex::new(None);
-        Arc::new(Self {
-            state,
-            audit,
-            shared,
-            files,
-            recorded,
-            restores,
-            offered_from,
-            is_finished,
-        })
-    }
-
-    /// Lets a check at or after `from` make the scheduled record.
-    pub(crate) fn offer(&self, from: Time) {
-        *self.offered_from.lock() = Some(from);
-    }
-
-    pub(super) fn is_offered(&self, now: Time) -> bool {
-        self.offered_from.lock().is_some_and(|from| from <= now)
-    }
-
-    /// Returns whether the caller is the one to make the offered record.
-    pub(crate) fn claim(&self) -> bool {
-        self.offered_from.lock().take().is_some()
+        Arc::new(Self { state, audit, shared, files, recorded, restores, is_finished })
     }
 
     pub(crate) fn state(&self) -> Arc<dyn Replayable> {
@@ -291,8 +265,8 @@ impl Recorder {
         let pause = match &capture {
             None => Duration::ZERO,
             Some(Err(_)) => FAILURE_PAUSE,
-            Some(Ok(Capture { record, cost, .. })) => {
-                Duration::from_micros(record.len() as u64).max(*cost * CPU_SHARE)
+            Some(Ok(capture)) => {
+                Duration::from_micros(capture.record_len() as u64).max(capture.cost * CPU_SHARE)
             }
         };
 
@@ -319,19 +293,15 @@ impl Recorder {
             return Ok(());
         }
 
-        if let Some(Capture { slot, record, .. }) = capture.filter(|new| self.is_new(new.slot)) {
-            if self.shared.is_disk_low() && record.len() > LOW_DISK_BYTES_MAX {
+        if let Some(capture) = capture.filter(|new| self.is_new(new.slot)) {
+            if self.shared.is_disk_low() && capture.record_len() > LOW_DISK_BYTES_MAX {
                 return Err(io::Error::other("the disk is low on space"));
             }
             let program = self.state().program().to_le_bytes();
             let was_confirmed = [u8::from(self.audit.status(AuditStatus::is_confirmed))];
-            self.files.write(
-                self.file(),
-                slot,
-                &[&program, &was_confirmed, &record],
-                durability,
-            )?;
-            self.recorded.store(slot.number(), Ordering::Relaxed);
+            let parts: [&[u8]; 4] = [&program, &was_confirmed, &capture.digests, &capture.state];
+            self.files.write(self.file(), capture.slot, &parts, durability)?;
+            self.recorded.store(capture.slot.number(), Ordering::Relaxed);
         }
         past.map_or(Ok(()), |past| self.write_past(&past, durability))
     }

@@ -3,7 +3,7 @@
 //! the stack of its only thread.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{self, AssertUnwindSafe};
 use std::thread::{self, JoinHandle};
 
 use tokio::runtime::Handle;
@@ -46,12 +46,36 @@ pub(super) fn on_thread_blocking<T: Send + 'static>(
     result_rx.try_recv().map_err(io::Error::other)?
 }
 
+/// Runs `other` on a new thread while this one runs `own`. They run one after the other in simulated
+/// time, or if there is no thread to spare.
+#[cfg(feature = "service")]
+#[expect(clippy::disallowed_methods, reason = "a simulated process returns before that")]
+pub(crate) fn side_by_side<A, B: Send>(
+    own: impl FnOnce() -> A,
+    other: impl Fn() -> B + Sync,
+) -> (A, B) {
+    /// The groups of a stopping host would otherwise double their stacks, each of which may take a
+    /// thirty-second of the process's limit on memory.
+    static THREADS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(4);
+
+    #[cfg(feature = "sim")]
+    if paxos_env::cost::is_time_simulated() {
+        return (own(), other());
+    }
+
+    let Ok(_permit) = THREADS.try_acquire() else { return (own(), other()) };
+    thread::scope(|scope| {
+        let Ok(running) = builder().spawn_scoped(scope, &other) else { return (own(), other()) };
+        (own(), running.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+    })
+}
+
 fn into_job<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> (Job, oneshot::Receiver<io::Result<T>>) {
     let (result_tx, result_rx) = oneshot::channel();
     let job: Job = Box::new(move || {
-        let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let result = panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
             let what = panic_message(panic.as_ref());
             Err(io::Error::other(format!("the state's serde implementation panicked: {what}")))
         });
@@ -78,9 +102,12 @@ fn run(job: Job) -> io::Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
+fn builder() -> thread::Builder {
+    thread::Builder::new().name("paxos-app-image".to_owned()).stack_size(large_stack_bytes())
+}
+
 fn spawn<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> io::Result<JoinHandle<T>> {
-    let builder = thread::Builder::new().name("paxos-app-image".to_owned());
-    builder.stack_size(large_stack_bytes()).spawn(job).map_err(|error| {
+    builder().spawn(job).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
     })
 }

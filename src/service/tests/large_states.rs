@@ -36,12 +36,14 @@ fn use_processor() {
 impl Serialize for Slow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let began = std::time::Instant::now();
-        self.control.encoding.fetch_add(1, SeqCst);
+        // A record is hashed and encoded at once, and pauses one replica.
+        let is_beside = !self.control.forks && core::any::type_name::<S>().contains("::fields::");
+        self.control.encoding.fetch_add(usize::from(!is_beside), SeqCst);
         while self.control.is_blocked.load(SeqCst) && began.elapsed() < PATIENCE * 2 {
             std::thread::sleep(Duration::from_millis(5));
         }
 
-        self.control.encoding.fetch_sub(1, SeqCst);
+        self.control.encoding.fetch_sub(usize::from(!is_beside), SeqCst);
         // Records take turns only while they are costly, and one may precede the block.
         if !self.control.forks {
             use_processor();

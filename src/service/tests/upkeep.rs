@@ -4,11 +4,16 @@ use core::any::type_name;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use paxos_core::value::Value;
 use serde::Serializer;
+use tokio::sync::oneshot;
 
 use super::audits::{alarm, confirmed, shared, until};
 use super::*;
 use crate::app::inspect::SIMULATED_CPU_TIME;
+use crate::equal_states::audit::{Action, Depth, Marker, StringHash};
+use crate::runtime::driver::EARLIER_REPLICA;
+use crate::runtime::mailbox::{Control, PageRequest};
 use crate::service::TestCluster;
 
 /// Comparisons are 50 times this apart.
@@ -170,12 +175,12 @@ fn divergence_of_the_replica_that_clients_use_is_found_within_four_comparisons()
 
 #[test]
 fn costly_snapshots_wait_for_their_time_or_for_eight_times_the_log() {
-    // A snapshot is due after two commands, and a costly one delays the next by 2.4 s.
+    // A snapshot is due after two commands, and a costly one delays the next by 4.8 s.
     for (kind, pause_millis, expected) in [
         (Kind::Small, 100, 10..=20),
         (Kind::Pausing, 50, 3..=3),
         (Kind::Forking, 50, 3..=3),
-        (Kind::Pausing, 500, 6..=10),
+        (Kind::Pausing, 1000, 6..=10),
     ] {
         simulate(async {
             let mut settings = Settings::default();
@@ -195,7 +200,7 @@ fn costly_snapshots_wait_for_their_time_or_for_eight_times_the_log() {
 
 #[test]
 #[ignore = "long: two clusters run for many comparisons"]
-fn costly_records_use_the_hash_of_a_comparison() {
+fn costly_records_are_spaced_and_hashed_once() {
     for kind in [Kind::Pausing, Kind::Forking] {
         simulate(async {
             let (_cluster, nodes) = warmed_up(kind).await;
@@ -209,20 +214,59 @@ fn costly_records_use_the_hash_of_a_comparison() {
             let records = probe.encodings.load(Ordering::Relaxed);
             assert!((2..=4).contains(&records), "{records}");
             let hashes = probe.hashes.load(Ordering::Relaxed);
-            assert!(hashes.abs_diff(checks(&nodes[0]) - checks_before) <= 1, "{hashes}");
+            let expected = checks(&nodes[0]) - checks_before + records;
+            assert!(hashes.abs_diff(expected) <= 1, "{hashes}");
         });
     }
 }
 
-#[tokio::test]
-async fn record_is_the_same_with_the_hash_of_a_comparison() {
-    use crate::app::Replicated;
-    use crate::equal_states::audit::Depth;
+/// Returns the functions of the checks that follow one command. All must be quick ones.
+async fn hashes_of_checks(nodes: &[AppNode<Words>]) -> Vec<StringHash> {
+    for node in nodes {
+        confirmed(&shared(node)).await;
+    }
+    say(&nodes[0], "word").await;
+    let log = shared(&nodes[0]);
+    let mut from = log.applied().next();
+    confirmed(&log).await;
 
-    let access = Replicated::new(Costly::new(Kind::Small)).state_access();
-    let inspection = access.inspector.inspect(Depth::Quick).await.unwrap();
-    let capture = access.replayable.capture_hashed(inspection.fingerprint).unwrap();
-    assert_eq!(capture.record, access.replayable.capture().unwrap().record);
+    let mut hashes = Vec::new();
+    while from <= log.applied() {
+        let (answer, answer_rx) = oneshot::channel();
+        log.request(Control::Page(PageRequest { from, answer }));
+        for value in answer_rx.await.unwrap().unwrap() {
+            from = from.next();
+            let Value::Batch(batch) = value else { continue };
+            for marker in batch.commands().iter().filter_map(Marker::decode) {
+                assert_eq!(marker.action, Action::Check(Depth::Quick));
+                hashes.push(marker.strings);
+            }
+        }
+    }
+    assert!(nodes.iter().all(|node| alarm(&shared(node)).is_none()));
+    hashes.dedup();
+    hashes
+}
+
+#[test]
+fn checks_use_xxh3_only_while_every_replica_knows_it() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let mut nodes = cluster.start(Words::default).await.unwrap();
+        say(&nodes[0], "first").await;
+        assert_eq!(hashes_of_checks(&nodes).await, [StringHash::Xxh3]);
+
+        // A follower is rolled back, and upgraded again.
+        let index = nodes.iter().rposition(|node| node.leader() != node.id()).unwrap();
+        let id = nodes[index].id();
+        for (earlier, expected) in [(id, StringHash::Chained), (None, StringHash::Xxh3)] {
+            cluster.stop(index).await;
+            EARLIER_REPLICA.set(earlier);
+            nodes[index] = cluster.open(index, Words::default()).await.unwrap();
+            ready(&nodes[index]).await;
+            assert_eq!(hashes_of_checks(&nodes).await, [expected]);
+        }
+    });
 }
 
 #[tokio::test]

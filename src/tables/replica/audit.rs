@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +20,7 @@ use paxos_core::ids::Slot;
 use crate::app::inspect::encode;
 use crate::equal_states::audit::{
     AuditStatus, Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection,
-    Measurement, Replayable, SharedAudit, StateAccess, Subject,
+    Measurement, Replayable, SharedAudit, StateAccess, StringHash, Subject,
 };
 use crate::equal_states::skips::{Cause, Plan, SharedSkips};
 use crate::equal_states::visibility::{AuditFacts, ReplayCheck};
@@ -224,7 +225,7 @@ impl Audited {
 }
 
 impl Inspect for Arc<Audited> {
-    fn inspect(&self, _: Depth) -> BoxFuture<'static, io::Result<Inspection>> {
+    fn inspect(&self, _: Depth, _: StringHash) -> BoxFuture<'static, io::Result<Inspection>> {
         ready(Ok(self.inspection())).boxed()
     }
 
@@ -271,7 +272,7 @@ impl Replayable for Audited {
         if !self.given_up.is_empty() {
             postcard::to_extend(&self.given_up, &mut record).map_err(io::Error::other)?;
         }
-        Ok(Capture { slot, record, cost: Duration::ZERO })
+        Ok(Capture { slot, digests: record, state: Bytes::new(), cost: Duration::ZERO })
     }
 
     fn measure(&self, _: u64) -> Option<Measurement> {

@@ -49,8 +49,8 @@ pub struct NodeOptions {
     /// that is more, so snapshots never cause more writing than the log. Default 64 MiB.
     ///
     /// The disk holds roughly this much log, plus [`NodeOptions::trim_reserve_bytes`], plus
-    /// whatever is applied while a snapshot is being written. If an app's snapshot takes over 100 ms
-    /// of CPU time, the next waits for 20 times that time, or for eight times as much log.
+    /// whatever is applied while a snapshot is being written. If an app's snapshot takes over 50 ms
+    /// of CPU time, the next waits for 40 times that time, or for eight times as much log.
     pub snapshot_log_bytes: u64,
     /// Also makes a snapshot after this many slots. Default 1,048,576.
     ///

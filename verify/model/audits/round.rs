@@ -9,7 +9,7 @@ use paxos_core::ids::{ClientId, Incarnation, ReplicaId, Slot, Time};
 
 use crate::equal_states::audit::{
     Action, Audit, AuditFrame, Budget, Depth, Group, Inspected, Marker, Output, Proposal, Report,
-    Task, Timeouts,
+    StringHash, Task, Timeouts,
 };
 use crate::node::State;
 use crate::world::{Fault, World};
@@ -242,8 +242,9 @@ impl<'a> Round<'a> {
         self.world.end = self.world.end.next();
         let slot = self.world.end;
         for &(id, action) in &proposal.actions {
-            let marker =
-                Marker { subject: self.world.subject, to: CLIENT, check: proposal.check, action };
+            let subject = self.world.subject;
+            let strings = StringHash::Chained;
+            let marker = Marker { subject, to: CLIENT, check: proposal.check, action, strings };
             self.world.node(id).markers.push((slot, marker));
         }
         self.drive(self.leader, |audit, view, now| audit.on_proposed(view, proposal, slot, now));

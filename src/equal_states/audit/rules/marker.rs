@@ -38,6 +38,16 @@ pub(crate) enum Action {
     Repair { field: Option<u16>, source: ReplicaId },
 }
 
+/// The function that hashes the texts and byte strings of an app's state.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum StringHash {
+    /// That of every release. Each word waits for the hash of the one before, so it is slow.
+    Chained,
+    /// Only for quick checks, whose digests are not stored and make no replica lose (H10). If two
+    /// replicas ever used different functions there, it would cost a thorough check, and no more.
+    Xxh3,
+}
+
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Marker {
     pub(crate) subject: Subject,
@@ -46,12 +56,14 @@ pub(crate) struct Marker {
     /// The slot of the check that a verdict is about.
     pub(crate) check: Slot,
     pub(crate) action: Action,
+    /// The function of a quick check. No other action encodes it.
+    pub(crate) strings: StringHash,
 }
 
 impl Marker {
     pub(crate) fn encode(self) -> Command {
         let (code, field, source) = match self.action {
-            Action::Check(Depth::Quick) => (1, None, 0),
+            Action::Check(Depth::Quick) => (1, None, u16::from(self.strings == StringHash::Xxh3)),
             Action::Check(Depth::Thorough) => (2, None, 0),
             Action::Keep => (3, None, 0),
             Action::KeepAsComplete => (4, None, 0),
@@ -104,8 +116,10 @@ impl Marker {
             11 => Action::Refuse,
             _ => return None,
         };
+        let is_xxh3 = action == Action::Check(Depth::Quick) && source == 1;
+        let strings = if is_xxh3 { StringHash::Xxh3 } else { StringHash::Chained };
         let to = ClientId::new(session.bits() as u64);
-        Some(Self { subject, to, check: Slot::new(command.request.number()), action })
+        Some(Self { subject, to, check: Slot::new(command.request.number()), action, strings })
     }
 }
 
@@ -133,12 +147,21 @@ mod tests {
         let of_apps = layouts.map(|(action, high)| (Subject::App, action, high));
         let of_tables = layouts.map(|(action, high)| (Subject::Tables, action, high | 1 << 40));
         for (subject, action, high) in of_apps.into_iter().chain(of_tables) {
-            let marker = Marker { subject, to: ClientId::new(9), check: Slot::new(5), action };
+            let strings = StringHash::Chained;
+            let marker =
+                Marker { subject, to: ClientId::new(9), check: Slot::new(5), action, strings };
             let command = marker.encode();
             let session = SessionId::new(high << 64 | 9);
             assert_eq!(command.kind, CommandKind::CloseSession { session });
             assert_eq!(Marker::decode(&command), Some(marker));
             assert_eq!(Marker::decode(&Command { client: ClientId::new(9), ..command }), None);
+
+            let with_xxh3 = Marker { strings: StringHash::Xxh3, ..marker };
+            let is_quick = action == Action::Check(Depth::Quick);
+            let command = with_xxh3.encode();
+            let session = SessionId::new((high | u128::from(is_quick)) << 64 | 9);
+            assert_eq!(command.kind, CommandKind::CloseSession { session });
+            assert_eq!(Marker::decode(&command), Some(if is_quick { with_xxh3 } else { marker }));
         }
     }
 }

@@ -28,7 +28,7 @@ use self::auditor::Auditor;
 pub(crate) use self::auditor::Proposal;
 pub(crate) use self::budget::Budget;
 pub(crate) use self::digests::{Comparison, Mismatch, Outcome};
-pub(crate) use self::marker::{Action, Marker};
+pub(crate) use self::marker::{Action, Marker, StringHash};
 use self::panics::PanicWait;
 pub(crate) use self::past::Past;
 pub(crate) use self::report::{

@@ -11,10 +11,11 @@ use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, Subject,
+    Action, Audit, AuditFrame, CHECK_DELAY, Group, Inspected, Marker, Output, Proposal, StringHash,
+    Subject,
 };
 use crate::runtime::driver::leadership::Verdict;
-use crate::runtime::driver::links::upgrade::AUDITS;
+use crate::runtime::driver::links::upgrade::{AUDITS, XXH3_CHECKS};
 use crate::runtime::driver::{Env, client_id};
 use crate::runtime::mailbox::ApplyMsg;
 use crate::runtime::shared::Closing;
@@ -151,9 +152,18 @@ impl Comparisons {
         }
 
         let subject = deps.env.audit_subject()?;
+        // The leader chooses for all. A replica that chose by the announcements that it has heard
+        // would differ from its peers for as long as one link is down.
+        let knows_xxh3 =
+            |id: &ReplicaId| *id == deps.env.id || deps.links.releases().knows(*id, XXH3_CHECKS);
+        let strings = if subject == Subject::App && proposal.asked.keys().all(knows_xxh3) {
+            StringHash::Xxh3
+        } else {
+            StringHash::Chained
+        };
         let encode = |&(id, action): &(ReplicaId, Action)| {
             let to = client_id(id, proposal.asked[&id]);
-            Marker { subject, to, check: proposal.check, action }.encode()
+            Marker { subject, to, check: proposal.check, action, strings }.encode()
         };
         let markers: Vec<_> = actions.iter().map(encode).collect();
 

@@ -32,6 +32,8 @@ const FEATURES: u64 =
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
 pub(crate) const AUDITS: u64 = 1 << 6;
+/// The node hashes an app's strings with XXH3 in a quick check whose marker asks for that.
+pub(crate) const XXH3_CHECKS: u64 = SINCE_0_1_10;
 /// The node sends and weighs the evidence beside the reports of audits.
 const EVIDENCE: u64 = 1 << 17;
 /// The node audits tables, with evidence. Only one that runs tables announces it.
@@ -177,6 +179,8 @@ impl Links {
         let build = env.shared.migrations().map(|migrations| migrations.build());
         let build = build.or(env.shared.build().copied()).unwrap_or(Build::NONE);
         let features = features | u64::from(build.0) << BUILD_SHIFT;
+        #[cfg(test)]
+        let features = features & !hidden_features(env.id);
         let frame = HostFrame::Announce { origin: env.incarnation, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(env, to, Lane::Control, &frame);
@@ -221,6 +225,18 @@ pub(crate) fn is_outdated(features: u64) -> bool {
 /// Returns the feature that a peer announces if it takes part in this node's audits.
 pub(crate) fn audit_feature(env: &Env) -> u64 {
     if env.audit_subject() == Some(Subject::Tables) { TABLE_AUDITS } else { AUDITS }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// Makes a replica of a simulated test announce the features of release 0.1.9.
+    pub(crate) static EARLIER_REPLICA: core::cell::Cell<Option<ReplicaId>> =
+        const { core::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+fn hidden_features(id: ReplicaId) -> u64 {
+    if EARLIER_REPLICA.get() == Some(id) { SINCE_0_1_10 } else { 0 }
 }
 
 #[cfg(test)]

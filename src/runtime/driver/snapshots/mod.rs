@@ -65,8 +65,10 @@ const DAMAGE_MEMORY: Duration = Duration::from_secs(600);
 /// state machine has slots to apply.
 const CHUNKS_PER_TIMEOUT: u128 = 8;
 /// Snapshots that take more CPU time than this are spaced to take one part in [`CPU_SHARE`] of a core.
-const COSTLY: Duration = Duration::from_millis(100);
-const CPU_SHARE: u32 = 20;
+/// That time covers encoding and verifying, but not hashing and writing the file. A cheaper snapshot is
+/// made whenever the log has grown enough, which doubles what a busy node writes.
+const COSTLY: Duration = Duration::from_millis(50);
+const CPU_SHARE: u32 = 40;
 /// The log may grow to this many times its usual size meanwhile. The journal's budget still applies.
 const LOG_FACTOR_MAX: u64 = 8;
 

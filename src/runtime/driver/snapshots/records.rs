@@ -22,9 +22,6 @@ const INTERVAL: Duration = Duration::from_millis(750);
 const OVERHEAD: Duration = Duration::from_millis(100);
 /// The time over which unused budget accumulates.
 const BURST: Duration = Duration::from_secs(2);
-/// If records are further apart, a check in the second half of the wait makes the next one, so that
-/// the state is hashed once for both. The budget keeps their average rate.
-const LONG_SPACING: Duration = Duration::from_secs(4);
 
 pub(super) struct RecordSchedule {
     recorder: Arc<Recorder>,
@@ -32,8 +29,6 @@ pub(super) struct RecordSchedule {
     step: Step,
     /// Whether the next record may pause the replica for long, and so takes turns with its peers.
     needs_turn: bool,
-    /// How long before it is due a check may make the next record.
-    advance: Option<Duration>,
 }
 
 enum Step {
@@ -62,8 +57,7 @@ impl Snapshots {
         let step = Step::Idle { not_before: Time::ZERO };
         // A turn would wake a quiescent group, and most of those are small.
         let needs_turn = !env.is_hosted;
-        self.records =
-            Some(Box::new(RecordSchedule { recorder, budget, step, needs_turn, advance: None }));
+        self.records = Some(Box::new(RecordSchedule { recorder, budget, step, needs_turn }));
     }
 
     pub(crate) fn tend_records(&mut self, env: &Env, links: &Links, now: Time) {
@@ -72,17 +66,10 @@ impl Snapshots {
             Step::Idle { not_before } if schedule.recorder.is_outdated() => {
                 let at = schedule.budget.available_at(BURST, now).max(not_before);
                 schedule.budget.spend(OVERHEAD, now);
-                if let Some(advance) = schedule.advance {
-                    schedule.recorder.offer(at.before(advance));
-                }
                 schedule.step = Step::Scheduled { at, applied: env.shared.applied() };
             }
             Step::Scheduled { at, applied } if at <= now => {
-                if schedule.advance.is_none() || schedule.recorder.claim() {
-                    self.record_in_turn(env, links, applied, now);
-                } else {
-                    schedule.step = Step::Recording;
-                }
+                self.record_in_turn(env, links, applied, now);
             }
             Step::AwaitingTurn { applied, .. } => self.record_in_turn(env, links, applied, now),
             Step::Idle { .. } | Step::Scheduled { .. } | Step::Recording => {}
@@ -111,7 +98,6 @@ impl Snapshots {
     pub(crate) fn on_recorded(&mut self, pause: Duration, now: Time) {
         let Some(schedule) = &mut self.records else { return };
         schedule.budget.spend(pause.saturating_sub(OVERHEAD), now);
-        schedule.advance = (pause > LONG_SPACING).then_some(pause / 2);
         schedule.step = Step::Idle { not_before: now.after(INTERVAL) };
     }
 }

@@ -53,7 +53,7 @@ impl Untyped {
         match work {
             Work::Resume(next) => self.resume(next).await?,
             Work::Image { above } => self.send_image(above).await?,
-            Work::Record { is_idle } => self.record_state(is_idle, None).await,
+            Work::Record { is_idle } => self.record_state(is_idle).await,
             Work::Measure => {
                 self.measure_state().await;
                 self.record_machine_routinely().await;

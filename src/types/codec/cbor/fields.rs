@@ -2,7 +2,7 @@
 //!
 //! A field is a path of field and variant names, such as `accounts.balance`. Its digests sum the
 //! hashes of all values at that path, each combined with the map keys that lead to it. Replicas of
-//! different releases compare them, so the function must never change.
+//! different releases compare them, so the function of each [`StringHash`] must never change.
 //!
 //! Serde presents sets and heaps as sequences. The order of a sequence therefore counts only for a
 //! `Vec` or `VecDeque` that is *stored* in the state, and not built while the state is serialized.
@@ -11,8 +11,10 @@ use core::any::type_name;
 use std::collections::BTreeSet;
 
 use serde::ser::{self, Serialize, SerializeMap as _};
+use twox_hash::XxHash3_64;
 
 use super::{check_nesting, error};
+use crate::equal_states::audit::StringHash;
 use crate::types::codec::CodecError;
 use crate::types::codec::limits::{Fault, Guard, Limits};
 
@@ -80,9 +82,13 @@ pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the fields of `state`, outer ones first. The first is the state itself.
-pub(crate) fn of<T: Serialize>(state: &T, nesting_max: usize) -> Result<Vec<Field>, CodecError> {
+pub(crate) fn of<T: Serialize>(
+    state: &T,
+    strings: StringHash,
+    nesting_max: usize,
+) -> Result<Vec<Field>, CodecError> {
     let guard = Guard::new(Limits::request(nesting_max));
-    let mut walk = Walk { guard, nodes: vec![Node::default()] };
+    let mut walk = Walk { guard, strings, nodes: vec![Node::default()] };
     let hashes = walk.hash_state(state);
     let hashes = check_nesting(walk.guard, nesting_max).and(hashes);
     walk.nodes[0].sum = hashes.map_err(|fault| error::<T>("hash", fault))?;
@@ -141,6 +147,7 @@ struct Node {
 /// The state of one traversal. It lives on the stack, where the traversal starts.
 struct Walk {
     guard: Guard,
+    strings: StringHash,
     nodes: Vec<Node>,
 }
 
@@ -223,6 +230,15 @@ impl<'w> Walker<'w> {
     fn scalar(mut self, kind: Kind, word: u64) -> Hashes {
         self.note(kind);
         Hashes::both(mix(kind as u64, word))
+    }
+
+    #[inline]
+    fn string(self, kind: Kind, bytes: &[u8]) -> Hashes {
+        let hash = match self.walk.strings {
+            StringHash::Chained => hash_bytes(bytes),
+            StringHash::Xxh3 => XxHash3_64::oneshot(bytes),
+        };
+        self.scalar(kind, hash)
     }
 
     fn label(&mut self, kind: Kind, name: &str) -> u64 {
@@ -362,12 +378,12 @@ impl<'w> ser::Serializer for Walker<'w> {
         if self.declared == type_name::<str>() {
             self.label(Kind::Text, value);
         }
-        Ok(self.scalar(Kind::Text, hash_bytes(value.as_bytes())))
+        Ok(self.string(Kind::Text, value.as_bytes()))
     }
 
     #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Result<Hashes, Fault> {
-        Ok(self.scalar(Kind::Bytes, hash_bytes(value)))
+        Ok(self.string(Kind::Bytes, value))
     }
 
     #[inline]

@@ -11,7 +11,7 @@ use super::view::{TIMEOUT, View, incarnation};
 use super::world::World;
 use crate::equal_states::audit::{
     Action, Audit, AuditFrame, Budget, Depth, FieldDigest, Fingerprint, Inspected, Marker, Output,
-    Proposal, Report, Subject, Task,
+    Proposal, Report, StringHash, Subject, Task,
 };
 
 /// Longer than any wait of an audit.
@@ -60,7 +60,14 @@ impl World {
         let asked = self.asked()?;
         let marker = |&(id, action): &(ReplicaId, Action)| {
             let (_, client) = asked.iter().find(|(known, _)| *known == id)?;
-            Some(Marker { subject: Subject::Tables, to: ClientId::new(*client), check, action })
+            let to = ClientId::new(*client);
+            Some(Marker {
+                subject: Subject::Tables,
+                to,
+                check,
+                action,
+                strings: StringHash::Chained,
+            })
         };
         self.append(Value::Markers(actions.iter().filter_map(marker).collect()));
         Some(())

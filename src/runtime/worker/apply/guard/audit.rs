@@ -1,13 +1,11 @@
 //! Gives the audit its markers in log order, and carries out its tasks.
 
-use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
 use paxos_core::ids::Slot;
 use paxos_core::port::Format;
 use paxos_core::value::Batch;
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::super::inbox::Panic;
@@ -17,8 +15,8 @@ use super::rerun::Rerun;
 use crate::base::problem::Problem;
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, AuditDir, AuditOptions, AuditStatus, Budget, Depth, Fingerprint, Inspect, Inspected,
-    Marker, Pauses, Report, SharedAudit, StateAccess, Stop, Subject, Task,
+    Action, AuditDir, AuditOptions, AuditStatus, Budget, Depth, Inspect, Inspected, Marker, Pauses,
+    Report, SharedAudit, StateAccess, Stop, StringHash, Subject, Task,
 };
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::shared::Shared;
@@ -153,13 +151,13 @@ impl Untyped {
                 tasks
             });
             for task in tasks {
-                self.carry_out(task).await?;
+                self.carry_out(task, marker.strings).await?;
             }
         }
         Ok(())
     }
 
-    async fn carry_out(&mut self, task: Task) -> Result<(), StopReason> {
+    async fn carry_out(&mut self, task: Task, strings: StringHash) -> Result<(), StopReason> {
         match task {
             Task::Inspect(depth, report) => {
                 // A late report must not replace this one.
@@ -168,7 +166,7 @@ impl Untyped {
                 {
                     earlier.abort();
                 }
-                self.report_state(depth, *report).await;
+                self.report_state(depth, strings, *report).await;
             }
             Task::Snapshot => {
                 let image = self.image(Slot::ZERO).await?;
@@ -193,22 +191,13 @@ impl Untyped {
         let _ = self.events_tx.send(WorkerEvent::Audit(Box::new(event)));
     }
 
-    async fn report_state(&mut self, depth: Depth, mut report: Report) {
+    async fn report_state(&mut self, depth: Depth, strings: StringHash, mut report: Report) {
         let Some(audited) = &mut self.guard.audited else { return };
         let slot = self.applied;
         let fork = audited.inspector.fork();
         let is_forked = fork.is_some();
-        let inspecting = fork.as_ref().unwrap_or(&audited.inspector).inspect(depth);
+        let inspecting = fork.as_ref().unwrap_or(&audited.inspector).inspect(depth, strings);
         drop(fork);
-
-        let recorder = &audited.records.recorder;
-        // An app's own digest is of no use to a record.
-        let makes_record = depth == Depth::Quick
-            && recorder.is_offered(self.inbox.shared.clock.now())
-            && self.machine.digest().is_none()
-            && recorder.claim();
-        let (hash_tx, hash_rx) =
-            makes_record.then(oneshot::channel::<(Fingerprint, Duration)>).unzip();
 
         let rerun = (depth == Depth::Replay).then(|| Rerun {
             state: audited.records.recorder.state(),
@@ -228,10 +217,6 @@ impl Untyped {
                 Ok(inspection) => {
                     shared.problems.clear(NOT_COMPARED);
                     audit.change(|status| status.on_hashed(slot, inspection.paths));
-                    if let Some(hash_tx) = hash_tx {
-                        // There may be no new state to record.
-                        let _ = hash_tx.send((inspection.fingerprint.clone(), inspection.cost));
-                    }
                     report.fingerprint = Some(inspection.fingerprint);
                     if !is_forked {
                         pauses.on_compared(inspection.cost);
@@ -261,9 +246,6 @@ impl Untyped {
             audited.background = Some((depth, spawn_boxed(reporting)));
         } else {
             self.inbox.drive(reporting).await.expect("an inspection catches the state's panics");
-        }
-        if makes_record {
-            Box::pin(self.record_state(false, hash_rx)).await;
         }
     }
 

@@ -12,14 +12,11 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, ready};
 use paxos_core::ids::Slot;
-use tokio::sync::oneshot;
 
 use super::Untyped;
 use crate::base::problem::Problem;
 use crate::base::task::spawn_boxed;
-use crate::equal_states::audit::{
-    AuditStatus, Capture, Fingerprint, LONG_PAUSE, Replayable, Replayed,
-};
+use crate::equal_states::audit::{AuditStatus, LONG_PAUSE, Replayed};
 use crate::runtime::mailbox::{AuditEvent, WorkerEvent};
 use crate::runtime::worker::recorder::{Recorder, Stored};
 use crate::runtime::worker::thread::on_thread;
@@ -27,9 +24,6 @@ use crate::runtime::worker::thread::on_thread;
 const NOT_CHECKED: &str = "replay_not_checked";
 /// The largest initial state that is kept in memory, for a replay that settles a dispute.
 const INITIAL_BYTES_MAX: usize = 1 << 20;
-
-/// The result of a quick check of the current state, and its CPU time.
-type HashReceiver = oneshot::Receiver<(Fingerprint, Duration)>;
 
 pub(super) struct Records {
     pub(super) recorder: Arc<Recorder>,
@@ -59,22 +53,6 @@ impl Records {
     pub(super) fn forget_expected(&mut self) {
         self.expected = Bytes::new();
     }
-}
-
-/// Serializes a state, and hashes it unless a check does. The cost includes the hash either way.
-async fn capture_state(
-    state: Arc<dyn Replayable>,
-    hash_rx: Option<HashReceiver>,
-) -> io::Result<Capture> {
-    let hashed = OptionFuture::from(hash_rx).await.and_then(Result::ok);
-    let capture = move || match hashed {
-        Some((fingerprint, cost)) => {
-            let capture = state.capture_hashed(fingerprint)?;
-            Ok(Capture { cost: capture.cost + cost, ..capture })
-        }
-        None => state.capture(),
-    };
-    on_thread(capture).await
 }
 
 impl Untyped {
@@ -153,11 +131,7 @@ impl Untyped {
     }
 
     /// Records the state and its past. Commands wait while it is serialized, unless it has a fork.
-    pub(in super::super) async fn record_state(
-        &mut self,
-        is_idle: bool,
-        hash_rx: Option<HashReceiver>,
-    ) {
+    pub(in super::super) async fn record_state(&mut self, is_idle: bool) {
         let Some(audited) = &mut self.guard.audited else { return };
         let records = &mut audited.records;
         let recorder = Arc::clone(&records.recorder);
@@ -174,14 +148,14 @@ impl Untyped {
             None
         } else if let Some(fork) = recorder.state().fork() {
             audited.pauses.clear();
-            Some(capture_state(Arc::from(fork), hash_rx).boxed())
+            Some(on_thread(move || fork.capture()).boxed())
         } else {
             let state = recorder.state();
-            let capture = self.inbox.drive(capture_state(state, hash_rx)).await;
+            let capture = self.inbox.drive(on_thread(move || state.capture())).await;
             let capture = capture.expect("the thread catches the state's panics");
             records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);
             if let Ok(capture) = &capture {
-                audited.pauses.on_serialized(capture.record.len(), capture.cost);
+                audited.pauses.on_serialized(capture.record_len(), capture.cost);
             }
             Some(ready(capture).boxed())
         };

@@ -17,7 +17,7 @@ use paxos_core::value::{self, Value};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::equal_states::audit::{Depth, Replayable};
+use crate::equal_states::audit::{Depth, Replayable, StringHash};
 use crate::runtime::mailbox::{Control, OpenSnapshot, PageRequest};
 use crate::runtime::shared::Shared;
 use crate::runtime::snapshot::image::{self, ReadMode};
@@ -141,7 +141,8 @@ impl Rerun {
 
         let access = second.machine().and_then(|machine| machine.state_access());
         let access = access.ok_or_else(unsupported)?;
-        Ok(access.inspector.inspect(Depth::Thorough).await?.fingerprint.digest())
+        let inspection = access.inspector.inspect(Depth::Thorough, StringHash::Chained).await?;
+        Ok(inspection.fingerprint.digest())
     }
 
     /// Returns the newest snapshot that a majority has confirmed, or else the initial state.

@@ -11,8 +11,7 @@ use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, Audit, AuditFrame, CHECK_DELAY, Group, Inspected, Marker, Output, Proposal, StringHash,
-    Subject,
+    Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, StringHash, Subject,
 };
 use crate::runtime::driver::leadership::Verdict;
 use crate::runtime::driver::links::upgrade::{AUDITS, XXH3_CHECKS};

@@ -192,6 +192,56 @@ async fn remote_group<A: AppType>(settings: Settings) -> Result<Group<A>, Box<dy
     }
 }
 
+/// Puts a record at each key.
+pub(crate) async fn fill<A: AppType<Request = Command>>(
+    group: &Group<A>,
+    entries: u64,
+) -> Result<(), Box<dyn Error>> {
+    for first in (0..entries).step_by(FILL_STEP as usize) {
+        let keys = first..entries.min(first + FILL_STEP);
+        group.execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) }).await?;
+    }
+    Ok(())
+}
+
+/// Returns a caller whose reads are queries if it is remote, and closures otherwise.
+pub(crate) fn caller<A: AppType<Request = Command>>(
+    group: Group<A>,
+    plan: AppPlan,
+    mix: &Mix,
+    is_remote: bool,
+) -> Caller
+where
+    Get: Query<A::State, Answer = Option<Record>>,
+{
+    Caller::new((group, plan, mix.clone()), move |handle, number| async move {
+        let (group, plan, mix) = &*handle;
+        if mix.is_read(number) {
+            let key = plan.keys.key(number, 0, plan.entries);
+            let get = Get::new(key, plan.query_micros);
+            let record = if is_remote {
+                // Boxed, so that the future of a local call stays small.
+                Box::pin(group.query_with(mix.consistency, get)).await
+            } else {
+                group.read_with(mix.consistency, move |state| get.answer(state)).await
+            };
+            record?.ok_or("the key has no record")?;
+            return Ok::<_, Box<dyn Error + Send + Sync>>(Answer::Reads(1));
+        }
+
+        let is_undone = if mix.together == 1 {
+            A::is_undone(&group.execute(plan.command(mix, number, 0)).await?)
+        } else {
+            let commands = (0..mix.together).map(|at| plan.command(mix, number, at)).collect();
+            group.execute_all(commands).await?.iter().any(A::is_undone)
+        };
+        if is_undone {
+            return Err("the tables refused a command".into());
+        }
+        Ok(Answer::Writes(mix.together as u32))
+    })
+}
+
 struct Nodes<A: AppType> {
     plan: AppPlan,
     /// Empty if the nodes run elsewhere.
@@ -215,10 +265,7 @@ where
             Some(node) => node.group(),
             None => Box::pin(remote_group(client_settings.clone())).await?,
         };
-        for first in (0..plan.entries).step_by(FILL_STEP as usize) {
-            let keys = first..plan.entries.min(first + FILL_STEP);
-            group.execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) }).await?;
-        }
+        fill(&group, plan.entries).await?;
 
         for node in &handles {
             node.serve_queries::<Get>();
@@ -234,35 +281,7 @@ where
     }
 
     fn caller_of(&self, group: Group<A>, mix: &Mix, is_remote: bool) -> Caller {
-        let caller =
-            Caller::new((group, self.plan, mix.clone()), move |handle, number| async move {
-                let (group, plan, mix) = &*handle;
-                if mix.is_read(number) {
-                    let key = plan.keys.key(number, 0, plan.entries);
-                    let get = Get::new(key, plan.query_micros);
-                    let record = if is_remote {
-                        // Boxed, so that the future of a local call stays small.
-                        Box::pin(group.query_with(mix.consistency, get)).await
-                    } else {
-                        group.read_with(mix.consistency, move |state| get.answer(state)).await
-                    };
-                    record?.ok_or("the key has no record")?;
-                    return Ok::<_, Box<dyn Error + Send + Sync>>(Answer::Reads(1));
-                }
-
-                let is_undone = if mix.together == 1 {
-                    A::is_undone(&group.execute(plan.command(mix, number, 0)).await?)
-                } else {
-                    let commands =
-                        (0..mix.together).map(|at| plan.command(mix, number, at)).collect();
-                    group.execute_all(commands).await?.iter().any(A::is_undone)
-                };
-                if is_undone {
-                    return Err("the tables refused a command".into());
-                }
-                Ok(Answer::Writes(mix.together as u32))
-            });
-
+        let caller = caller(group, self.plan, mix, is_remote);
         match &self.load_runtime {
             Some(runtime) => caller.on(runtime.handle().clone()),
             None => caller,

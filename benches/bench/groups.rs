@@ -16,7 +16,20 @@ use crate::client::{self, Mix};
 use crate::runtime::OwnRuntime;
 
 /// The time allowed for electing and balancing the leaders.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Waits until the groups' leaders have settled.
+pub(crate) async fn settle(is_settled: impl Fn() -> bool) -> Result<(), String> {
+    let begin = Instant::now();
+    while !is_settled() {
+        if begin.elapsed() > TIMEOUT {
+            return Err(format!("the groups' leaders did not settle in {TIMEOUT:?}"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
 
 /// Hosts that all run the same groups.
 pub(crate) struct Hosts {
@@ -66,13 +79,7 @@ impl Hosts {
         let nodes = try_join_all(tasks).await?.into_iter().collect::<Result<_, _>>()?;
 
         let started = Self { handles: hosts, nodes, runtimes };
-        let begin = Instant::now();
-        while !started.is_settled() {
-            if begin.elapsed() > TIMEOUT {
-                return Err(format!("the groups' leaders did not settle in {TIMEOUT:?}").into());
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        settle(|| started.is_settled()).await?;
         Ok(started)
     }
 

@@ -14,6 +14,7 @@ mod allocations;
 mod apps;
 mod client;
 mod contrast;
+mod created;
 mod etcd;
 mod fault;
 mod floor;
@@ -45,6 +46,7 @@ use paxos::types::request::Delivery;
 use paxos::{Consistency, Settings};
 
 use crate::apps::StateType;
+use crate::created::CreatedGroups;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
@@ -83,6 +85,7 @@ async fn run(mut options: Options) -> Result<Report, String> {
     let mut report = Report {
         setting: setting(&options),
         arguments: options.arguments.clone(),
+        is_repeated: options.loads.windows(2).any(|pair| pair[0] == pair[1]),
         ..Report::default()
     };
     for carrier in options.transports.clone() {
@@ -201,7 +204,10 @@ async fn start(
         (Some(app), _) if options.role == Role::Client => {
             Target::Apps { apps: apps::connect(Settings::from_env()?, app).await?, is_remote: true }
         }
-        (Some(app), _) => {
+        (Some(app), Some(groups)) => {
+            Target::Created(Box::pin(CreatedGroups::start(plan, app, groups)).await?.into())
+        }
+        (Some(app), None) => {
             Target::Apps { apps: apps::start(plan, app).await?, is_remote: options.is_remote }
         }
         (_, Some(groups)) => Target::Hosts(Hosts::start(plan, groups, options.threads).await?),
@@ -276,6 +282,19 @@ fn sync_us(disk: &Path) -> Result<f64, String> {
     floor::sync_us(disk).map_err(|error| format!("{}: {error}", disk.display()))
 }
 
+/// Returns whether `dir` is on a tmpfs or a ramfs, where an fsync costs nothing.
+#[cfg(target_os = "linux")]
+fn is_in_memory(dir: &Path) -> bool {
+    const TMPFS_MAGIC: u32 = 0x0102_1994;
+    const RAMFS_MAGIC: u32 = 0x8584_58f6;
+    rustix::fs::statfs(dir).is_ok_and(|it| matches!(it.f_type as u32, TMPFS_MAGIC | RAMFS_MAGIC))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_in_memory(_: &Path) -> bool {
+    false
+}
+
 /// Describes the configuration, as the report's title.
 fn setting(options: &Options) -> String {
     let Options { plan, trial, kv, .. } = options;
@@ -287,7 +306,11 @@ fn setting(options: &Options) -> String {
     } else if kv.is_empty() {
         let transports: Vec<_> = options.transports.iter().copied().map(transport_name).collect();
         let transport = transports.join(" / ");
-        let storage = if options.is_durable { "fsynced logs" } else { "logs in memory" };
+        let storage = match options.is_durable {
+            true if is_in_memory(&options.dir) => "fsynced logs in memory (give --dir on a disk)",
+            true => "fsynced logs",
+            false => "logs in memory",
+        };
         let unit = if options.groups.is_empty() { "replicas" } else { "hosts" };
         vec![format!("{} {unit} over {transport}, {storage}", plan.replicas)]
     } else {

@@ -33,6 +33,7 @@ Examples:
   bench --app record --state indexed --entries 1000000 --keys zipf --seconds 60 --html bench.html
   bench --app record --entries 1000000 --next-release
   bench --app record --payload 256 --clients 64 --consumers 100
+  bench --app record --payload 256 --groups 1000 --entries 10 --repeat 3
   bench --app record --serve
   bench --app record --connect --payload 256 --clients 1,64,1024
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
@@ -71,11 +72,12 @@ const IN_PROCESS: [&str; 18] = [
 ];
 
 /// Options that need plain nodes or hosts, and so conflict with `--app`.
-const LOW_LEVEL: [&str; 6] = ["groups", "round_trip", "lease", "single", "fault", "slow_follower"];
+const LOW_LEVEL: [&str; 5] = ["round_trip", "lease", "single", "fault", "slow_follower"];
 
 /// Options that need the nodes and their clients in one process.
-const ONE_PROCESS: [&str; 11] = [
+const ONE_PROCESS: [&str; 12] = [
     "replicas",
+    "groups",
     "transport",
     "storage",
     "dir",
@@ -89,7 +91,7 @@ const ONE_PROCESS: [&str; 11] = [
 ];
 
 /// Options of a load and its report, which a node does not have.
-const CLIENT_ONLY: [&str; 14] = [
+const CLIENT_ONLY: [&str; 15] = [
     "command_micros",
     "query_micros",
     "connect",
@@ -100,6 +102,7 @@ const CLIENT_ONLY: [&str; 14] = [
     "payload",
     "reads",
     "seconds",
+    "repeat",
     "threads",
     "json",
     "html",
@@ -116,7 +119,7 @@ struct Cli {
     #[arg(long, value_name = "N", default_value = "3", value_parser = within(1..=9_u16))]
     replicas: u16,
     /// Run hosts of this many groups instead of plain nodes; a list is run in turn.
-    /// The clients are spread over the groups' leaders
+    /// The clients are spread over the groups' leaders. With --app, each group has --entries
     #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=65_536_usize))]
@@ -269,7 +272,11 @@ struct Cli {
     #[arg(long, value_name = "S", default_value = "0.5", help_heading = "Load")]
     #[arg(value_parser = within(0.1..=86_400_f64))]
     warm_up: f64,
-    /// Worker threads; with --groups, of each host
+    /// Measure each load this many times, and add a note with its median and its range
+    #[arg(long, value_name = "N", default_value = "1", help_heading = "Load")]
+    #[arg(value_parser = within(1..=1000_usize), conflicts_with_all = ["overload", "scenario"])]
+    repeat: usize,
+    /// Worker threads; with --groups and without --app, of each host
     #[arg(long, value_name = "N", default_value = "2", help_heading = "Load")]
     #[arg(value_parser = within(1..=256_usize))]
     threads: usize,
@@ -409,7 +416,8 @@ impl Cli {
         }
 
         let scenario = self.scenario()?;
-        let loads = self.loads()?;
+        let repeated = |load| std::iter::repeat_n(load, self.repeat);
+        let loads: Vec<_> = self.loads()?.into_iter().flat_map(repeated).collect();
         if scenario != Scenario::Nothing
             && loads.len() * self.payload.len() * self.transport.len() > 1
         {
@@ -474,6 +482,9 @@ impl Cli {
         }
         if self.fork && !matches!(self.state, StateType::Hash | StateType::Rpds) {
             return Err("--fork applies only to a state in memory");
+        }
+        if !self.groups.is_empty() && (self.state != StateType::Hash || self.load_runtime) {
+            return Err("--app with --groups needs --state hash, without --load-runtime");
         }
         if self.state == StateType::Queue
             && (commands != CommandType::Record || self.keys != Keys::Sequential || self.reads > 0)
@@ -658,7 +669,10 @@ mod tests {
             ("--fault loss --clients 1,2", "needs a single load"),
             ("--fault loss --payload 1,2", "needs a single load"),
             ("--app vec --transport quic,memory", "--app needs"),
-            ("--app vec --groups 2", "cannot be used with '--groups"),
+            ("--app vec --groups 2 --state tables", "needs --state hash"),
+            ("--app vec --groups 2 --connect", "cannot be used with '--connect"),
+            ("--repeat 2 --overload 3", "cannot be used with '--overload"),
+            ("--repeat 2 --fault loss", "'--repeat <N>' cannot be used with"),
             ("--fork", "--app <TYPE>"),
             ("--serve", "--app <TYPE>"),
             ("--app vec --serve --connect", "cannot be used with '--connect'"),

@@ -98,13 +98,18 @@ impl Records {
         Self { map: Map::Parts(vec![Arc::default(); PARTS]), forks }
     }
 
+    /// Has one part, since thousands of empty ones would be most of a small group's state.
+    pub(crate) fn small(forks: bool) -> Self {
+        Self { map: Map::Parts(vec![Arc::default()]), forks }
+    }
+
     pub(crate) fn persistent() -> Self {
         Self { map: Map::Persistent(RedBlackTreeMapSync::new_sync()), forks: true }
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<&Record> {
         match &self.map {
-            Map::Parts(parts) => parts[key as usize % PARTS].get(&key),
+            Map::Parts(parts) => parts[key as usize % parts.len()].get(&key),
             Map::Persistent(map) => map.get(&key),
         }
     }
@@ -117,7 +122,8 @@ impl App for Records {
     fn apply(&mut self, _: &Context, command: Command) {
         command.store(|key, record| match &mut self.map {
             Map::Parts(parts) => {
-                Arc::make_mut(&mut parts[key as usize % PARTS]).insert(key, record);
+                let part = key as usize % parts.len();
+                Arc::make_mut(&mut parts[part]).insert(key, record);
             }
             Map::Persistent(map) => map.insert_mut(key, record),
         });

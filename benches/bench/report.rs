@@ -16,6 +16,8 @@ pub(crate) struct Report {
     /// `None` for external servers, hosts or several transports, or if no request needs a round trip.
     pub(crate) floor: Option<Floor>,
     pub(crate) rows: Vec<Row>,
+    /// Whether each load has several rows, one after the other.
+    pub(crate) is_repeated: bool,
     pub(crate) dip: Option<Dip>,
     /// The results of `--next-release`, which has no rows.
     pub(crate) steps: Vec<Step>,

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use paxos::bench::Measurement;
+
 use crate::fault::Dip;
 use crate::report::{Report, Row};
 
@@ -56,7 +58,26 @@ pub(crate) fn table(report: &Report) -> paxos::bench::Report {
         table.notes.insert(0, note);
     }
     table.notes.extend(report.dip.iter().map(dip));
+
+    if report.is_repeated {
+        table.notes.extend(measurements.chunk_by(|one, next| one.label == next.label).map(spread));
+    }
     table
+}
+
+/// Describes the rates of one load's runs.
+fn spread(runs: &[Measurement]) -> String {
+    let mut rates: Vec<_> = runs.iter().map(|run| run.answers_per_second).collect();
+    rates.sort_by(f64::total_cmp);
+
+    let count = rates.len();
+    let median = f64::midpoint(rates[(count - 1) / 2], rates[count / 2]);
+    format!(
+        "{}: the median of {count} runs is {median:.0} answers/s, from {:.0} to {:.0}",
+        runs[0].label,
+        rates[0],
+        rates[count - 1]
+    )
 }
 
 /// Returns the main columns, with those that tell the rows apart.

@@ -11,6 +11,7 @@ use paxos_benches::kv::Connection;
 
 use crate::apps::Apps;
 use crate::client::{self, Mix};
+use crate::created::CreatedGroups;
 use crate::etcd::Etcd;
 use crate::groups::Hosts;
 
@@ -53,6 +54,8 @@ pub(crate) enum Target {
     ClientPorts(Cluster, ClientPorts),
     /// In-process hosts of many groups.
     Hosts(Hosts),
+    /// The same, with groups of an `App`.
+    Created(Box<CreatedGroups>),
     /// Addresses of `kv` servers.
     Kv(Vec<String>),
     Etcd(Etcd),
@@ -73,14 +76,18 @@ impl Target {
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Created(_) | Self::Kv(_) | Self::Etcd(_) => {
+                None
+            }
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Created(_) | Self::Kv(_) | Self::Etcd(_) => {
+                None
+            }
         }
     }
 
@@ -92,6 +99,7 @@ impl Target {
             }
             Self::Apps { apps, .. } => apps.watch(bench),
             Self::Hosts(hosts) => hosts.watch(bench),
+            Self::Created(groups) => groups.watch(bench),
             Self::Kv(_) | Self::Etcd(_) => bench,
         }
     }
@@ -125,6 +133,7 @@ impl Target {
                 }
             }
             Self::Hosts(hosts) => return hosts.callers(count, mix),
+            Self::Created(groups) => return groups.callers(count, mix),
             Self::Etcd(etcd) => return etcd.callers(links, mix).await,
             Self::ClientPorts(_, ports) => {
                 for _ in 0..links {
@@ -155,9 +164,11 @@ impl Target {
                 apps.consumers(count, is_remote.then_some(links)).await
             }
             Self::Etcd(etcd) => etcd.watchers(count, links).await,
-            Self::Nodes(_) | Self::ClientPorts(..) | Self::Hosts(_) | Self::Kv(_) => {
-                Err("--consumers needs --app or --etcd".into())
-            }
+            Self::Nodes(_)
+            | Self::ClientPorts(..)
+            | Self::Hosts(_)
+            | Self::Created(_)
+            | Self::Kv(_) => Err("--consumers needs --app or --etcd".into()),
         }
     }
 
@@ -168,7 +179,7 @@ impl Target {
                 Some(cluster.nodes[cluster.leader().await?].metrics())
             }
             Self::Apps { apps, .. } => apps.metrics(apps.leader().await?),
-            Self::Hosts(_) | Self::Kv(_) | Self::Etcd(_) => None,
+            Self::Hosts(_) | Self::Created(_) | Self::Kv(_) | Self::Etcd(_) => None,
         })
     }
 
@@ -178,6 +189,7 @@ impl Target {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => cluster.stop().await,
             Self::Apps { apps, .. } => apps.stop().await,
             Self::Hosts(hosts) => hosts.stop().await,
+            Self::Created(groups) => groups.stop().await,
             Self::Kv(_) | Self::Etcd(_) => Ok(()),
         }
     }

@@ -94,6 +94,47 @@ async fn commands_and_reads_take_their_given_time() {
     assert!(measurement.reads.unwrap().p50 >= 14_700.0, "{measurement:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_load_has_a_line_for_each_run_and_a_note_with_their_median() {
+    let mut report = run("--smoke --replicas 1 --warm-up 0.1 --clients 1,2 --repeat 3").await;
+    assert!(report.rows.iter().map(|row| row.measurement.clients).eq([1, 1, 1, 2, 2, 2]));
+
+    for (row, rate) in report.rows.iter_mut().zip([30.0, 10.0, 11.0, 5.0, 7.0, 6.0]) {
+        row.measurement.answers_per_second = rate;
+    }
+    let table = crate::table::table(&report).to_string();
+    let notes = "1 client: the median of 3 runs is 11 answers/s, from 10 to 30\n\
+                 2 clients: the median of 3 runs is 6 answers/s, from 5 to 7";
+    assert!(table.ends_with(notes), "{table}");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn title_says_if_the_directory_is_in_memory() {
+    for (dir, is_in_memory) in [("/dev/shm", true), ("/proc", false)] {
+        let options = crate::parse(["--app", "record", "--dir", dir].map(str::to_owned)).unwrap();
+        assert_eq!(crate::setting(&options).contains("in memory"), is_in_memory, "{dir}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn created_groups_take_writes_and_reads_and_report_their_costs() {
+    let line = "--app record --groups 3 --entries 10 --reads 50";
+    let options = crate::parse(line.split(' ').map(str::to_owned)).unwrap();
+    let target = crate::start(&options, Some(3)).await.unwrap();
+
+    let load = Load::closed(3).warm_up(Duration::ZERO);
+    let running = options.trial.start(&target, load, load.clients).await.unwrap();
+    let answered = running.progress();
+    let before = answered();
+    until(|| answered() > before + 20).await;
+
+    let measurement = running.finish().await.unwrap();
+    assert!(measurement.writes.and(measurement.reads).is_some(), "{measurement:?}");
+    assert!(measurement.costs.unwrap().frames_per_command > 0.0);
+    target.stop().await.unwrap();
+}
+
 /// A closed loop would record one slow request here, although a hundred were delayed.
 #[tokio::test]
 async fn open_loop_keeps_sending_up_to_its_limit_while_the_server_stalls() {

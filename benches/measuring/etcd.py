@@ -1,4 +1,4 @@
-"""The rows beside etcd: `consistent-core`, and the feed. The same `bench` loads every store."""
+"""The rows of `consistent-core` beside etcd, and the feed. The same `bench` loads every store."""
 
 import dataclasses
 import json
@@ -10,11 +10,10 @@ from pathlib import Path
 from . import nodes
 from .processes import Cluster, Server, address, request
 from .programs import Build, find, shared
-from .rows import MILLISECONDS, Figure, Reference, Row, Section, clients
+from .rows import MILLISECONDS, SERVERS, Figure, Reference, Row, Section, remote
 
 OURS = "consistent-core"
 ETCD = "etcd"
-WARM_UP_SECONDS = 0.5
 
 
 def serves(server: Server) -> bool:
@@ -26,8 +25,8 @@ def leads(server: Server) -> bool:
     return bool(status["header"]["member_id"] == status["leader"])
 
 
-def load_generator(build: Build) -> str:
-    return find(Path(build.options.programs, "bench"))
+def load_generator(build: Build) -> list[str]:
+    return [find(Path(build.options.programs, "bench"))]
 
 
 @shared
@@ -68,13 +67,7 @@ def bench(build: Build, name: str, entries: int, arguments: str) -> Figure:
     arguments += f" --etcd {','.join(address(server.port) for server in servers)}"
     arguments += f" --entries {build.size(entries)} --keys uniform --payload 256"
 
-    cpu_before = cluster.cpu_seconds()
-    report = build.report(load_generator(build), f"{arguments} --warm-up {WARM_UP_SECONDS}")
-    row = report["rows"][-1]
-    cores = (cluster.cpu_seconds() - cpu_before) / (row["seconds"] + WARM_UP_SECONDS)
-
-    figure = nodes.figure(row)
-    return dataclasses.replace(figure, per_cpu_second=figure.value / cores if cores else None)
+    return nodes.served(cluster, lambda: build.report(load_generator(build), arguments))
 
 
 def snapshot(build: Build, name: str, entries: int) -> Figure:
@@ -103,18 +96,23 @@ def row(feature: str, size: str, unit: str, load: Callable[..., Figure], target:
 
 
 def requests() -> Iterator[Row]:
+    def many(count: int, keys: str) -> str:
+        return f"{remote(count)}, {keys} keys"
+
+    lone = "--clients 1"
     busy = "--clients 256 --links 6"
-    for feature, size, unit, arguments, target in [
-        ("reads", "1 client", "reads/s", "--reads 100 --clients 1", 2),
-        ("reads", "256 clients", "reads/s", f"--reads 100 {busy}", 2),
-        ("lists", "1 client, 100 keys", "keys/s", "--reads 100 --clients 1 --together 100", 2),
-        ("lists", "4 clients, 4,000 keys", "keys/s", "--reads 100 --clients 4 --together 4000", 2),
-        ("puts", "1 client", "puts/s", "--clients 1", 1.3),
-        ("puts", "256 clients", "puts/s", busy, 2.5),
-        ("transactions", "1 client, 2 keys", "keys/s", "--clients 1 --together 2", 1.3),
-        ("transactions", "256 clients, 16 keys", "keys/s", f"{busy} --together 16", 2),
+    for feature, size, unit, arguments, target, topic in [
+        ("reads", remote(1), "reads/s", f"--reads 100 {lone}", 2, ""),
+        ("reads", remote(256), "reads/s", f"--reads 100 {busy}", 2, SERVERS),
+        ("lists", many(1, "100"), "keys/s", f"--reads 100 {lone} --together 100", 2, ""),
+        ("lists", many(4, "4,000"), "keys/s", "--reads 100 --clients 4 --together 4000", 2, ""),
+        ("puts", remote(1), "puts/s", lone, 1.3, SERVERS),
+        ("puts", remote(256), "puts/s", busy, 2.5, SERVERS),
+        ("transactions", many(1, "2"), "keys/s", f"{lone} --together 2", 1.3, ""),
+        ("transactions", many(256, "16"), "keys/s", f"{busy} --together 16", 2, ""),
     ]:
-        yield row(feature, size, unit, partial(bench, entries=100_000, arguments=arguments), target)
+        load = partial(bench, entries=100_000, arguments=arguments)
+        yield row(feature, size, unit, load, target).under(topic)
 
 
 def whole_store(entries: int) -> Section:
@@ -134,15 +132,14 @@ def without_latency(load: Callable[..., Figure]) -> Callable[..., Figure]:
 
 def feeds() -> Iterator[Row]:
     for count in (1, 100, 1000):
-        size = clients(count).replace("client", "consumer")
+        size = remote(count).replace("client", "consumer")
         arguments = f"--clients 64 --consumers {count}"
         watch = without_latency(partial(bench, entries=1000, arguments=arguments))
         watches = row("watches", size, "deliveries/s", watch)
         yield watches
 
-        for feature, flag in [("`App`: feed", ""), ("`App`: remote feed", "--remote")]:
-            feed = without_latency(nodes.bench(f"{nodes.APP} {arguments} {flag}"))
-            yield Row(feature, size, watches.unit, feed, watches.beside)
+        feed = without_latency(nodes.bench(f"{nodes.APP} {arguments} --remote"))
+        yield Row("`App`: feed", size, watches.unit, feed)
 
 
 def sections() -> list[Section]:

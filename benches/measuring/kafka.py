@@ -47,7 +47,7 @@ def rows(size: str, record_bytes: int, records: int, clients: int, target: float
     node = nodes.bench(f"{nodes.NODE} --payload {record_bytes} --clients {clients}")
     return [
         Row("`topics`: producing", size, "records/s", produce, Reference("a `Node`", node, target)),
-        Row("`topics`: consuming", size, "records/s", consume, Reference("producing", produce, 1)),
+        Row("`topics`: consuming", size, "records/s", consume),
     ]
 
 

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable
+from concurrent import futures
 from pathlib import Path
 from typing import TypeVar
 
@@ -18,6 +19,7 @@ T = TypeVar("T")
 
 # Below the ephemeral ports, one of which could be taken while its server is down.
 PORTS = itertools.cycle(range(24700, 26700))
+SAMPLE_SECONDS = 0.05
 
 
 def free_port() -> int:
@@ -115,6 +117,29 @@ class Cluster:
         begin = time.monotonic()
         work()
         return rate(count, time.monotonic() - begin, self.cpu_seconds() - cpu_before)
+
+    def cores_under(self, load: Callable[[], T]) -> tuple[T, float]:
+        """Runs a load of the usual length. Returns its result, and the cores that the servers use.
+
+        It looks only at the steady part: connecting and filling come before, and draining after.
+        """
+        samples = [(time.monotonic(), self.cpu_seconds())]
+        with futures.ThreadPoolExecutor(1) as pool:
+            running = pool.submit(load)
+            while futures.wait([running], SAMPLE_SECONDS).not_done:
+                samples.append((time.monotonic(), self.cpu_seconds()))
+
+        end = time.monotonic()
+        seconds = self.build.seconds
+        steady = [each for each in samples if seconds / 5 <= end - each[0] <= seconds]
+        if len(steady) < 2:
+            return running.result(), 0
+        (first, cpu_first), (last, cpu_last) = steady[0], steady[-1]
+        return running.result(), (cpu_last - cpu_first) / (last - first)
+
+    def client_variables(self) -> dict[str, str]:
+        """Returns the settings with which a client reaches the services."""
+        return {name: self.servers[0].variables[name] for name in ("PAXOS_PEERS", "PAXOS_SECRET")}
 
     def start_services(self, command: Callable[[Server], list[str]]) -> None:
         """Starts programs that read the `PAXOS_*` settings, and waits until all are ready."""

@@ -6,6 +6,7 @@ import functools
 import json
 import os
 import shutil
+import statistics
 import subprocess
 import tempfile
 import time
@@ -18,6 +19,9 @@ T = TypeVar("T")
 
 # The longest that one program or one wait may take.
 STEP_SECONDS_MAX = 120
+# Enough for the queues to fill, and most of a state of large values.
+WARM_UP_SECONDS = 1.0
+SYNCS_TIMED = 21
 
 
 class Missing(Exception):
@@ -31,6 +35,7 @@ class Build:
         self.options = options
         self.is_baseline = is_baseline
         self.seconds: float = options.seconds
+        self.warm_up = min(WARM_UP_SECONDS, self.seconds)
         self.results: dict[Hashable, Any] = {}
         self.cleanup = contextlib.ExitStack()
 
@@ -83,12 +88,24 @@ class Build:
             raise RuntimeError(f"{name} failed: {(done.stderr or done.stdout).strip()[-300:]}")
         return done.stdout
 
-    def report(self, bench: str, arguments: str, length: float = 1, **variables: str) -> Any:
+    def report(self, bench: list[str], arguments: str, length: float = 1, **variables: str) -> Any:
         """Runs `bench` for `length` times the usual duration, and returns its JSON."""
         path = self.scratch() / "report.json"
         seconds = max(0.1, self.seconds * length)
-        self.run(bench, "--json", path, "--seconds", seconds, *arguments.split(), **variables)
+        flags = ["--json", path, "--warm-up", self.warm_up, "--seconds", seconds]
+        self.run(*bench, *flags, *arguments.split(), **variables)
         return json.loads(path.read_text())
+
+    def sync_ms(self) -> float:
+        """Returns the median time of an fdatasync, which a shared disk can change 40-fold."""
+        times = []
+        with tempfile.TemporaryFile(dir=self.options.dir) as file:
+            for _ in range(SYNCS_TIMED):
+                os.pwrite(file.fileno(), bytes(4096), 0)
+                begin = time.perf_counter()
+                os.fdatasync(file.fileno())
+                times.append(1e3 * (time.perf_counter() - begin))
+        return statistics.median(times)
 
 
 def find(program: Path | str) -> str:

@@ -7,7 +7,7 @@ from functools import partial
 
 from .processes import Cluster, start_servers
 from .programs import Build, find, shared
-from .rows import Figure, Reference, Row, Section, clients, limit
+from .rows import SERVERS, Figure, Reference, Row, Section, limit, remote
 
 REDIS = "Redis"
 KEYS = 100_000
@@ -22,6 +22,9 @@ COMMANDS = {
     "transactions": ("EVAL", TRANSFER, "2", *TWO_KEYS),
     "`MSET` across shards": ("MSET", TWO_KEYS[0], "1", TWO_KEYS[1], "1"),
 }
+PUBLISHED = {("kv", "`GET`", 50), ("kv", "`SET`", 50)}
+# A lone read needs a round trip to a quorum, which one Redis saves.
+LONE_GET_TARGET = 0.4
 
 
 def ask(port: int, *words: str) -> str:
@@ -83,18 +86,22 @@ def benchmark(build: Build, name: str, command: str, count: int) -> Figure:
     timed = cluster.timed(requests, lambda: result.update(run(requests)))
 
     p50, p99 = (float(result[f"{percentile}_latency_ms"]) for percentile in ("p50", "p99"))
-    return Figure(float(result["rps"]), timed.per_cpu_second, p50, p99)
+    return Figure(float(result["rps"]), timed.cpu_us, p50, p99)
 
 
 def rows(name: str, loads: list[tuple[str, int, float]]) -> Iterator[Row]:
     for command, count, target in loads:
         load = partial(benchmark, command=command, count=count)
-        beside = Reference(REDIS, partial(load, name=REDIS), target)
-        if name == "shard-store" and count == 1 and command != "`GET`":
+        is_lone_get = count == 1 and command == "`GET`"
+        beside = Reference(
+            REDIS, partial(load, name=REDIS), LONE_GET_TARGET if is_lone_get else target
+        )
+        if name == "shard-store" and count == 1 and not is_lone_get:
             beside = limit("twice the clock bound", 1000 / (2 * CLOCK_BOUND_MS), target)
 
         ours = partial(load, name=name)
-        yield Row(f"`{name}`: {command}", clients(count), "requests/s", ours, beside)
+        topic = SERVERS if (name, command, count) in PUBLISHED else ""
+        yield Row(f"`{name}`: {command}", remote(count), "requests/s", ours, beside, topic)
 
 
 def sections() -> list[Section]:

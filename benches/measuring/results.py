@@ -5,40 +5,49 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from .programs import Build, Missing
-from .rows import MILLISECONDS, Figure, Load, Row
+from .rows import COSTS, Figure, Load, Row
 
 BASELINE_RATIO_MIN = 0.95
+BASELINE = "baseline: "
 
 
 @dataclass
 class Result:
-    """A line of the table. Every ratio is above 1 if ours is better."""
+    """A line of the table. Each list has an item for each round, and a ratio above 1 is good."""
 
+    topic: str
     feature: str
     input: str
     unit: str
-    value: float | None
-    per_cpu_second: float | None
+    values: list[float]
+    cpu_us: float | None
     p50_ms: float | None
     p99_ms: float | None
     beside: str
-    their_value: float | None
-    ratio: float | None
-    cpu_ratio: float | None
-    target: float
-    baseline_ratio: float | None
-    rounds: int
+    their_values: list[float]
+    their_cpu_us: float | None
+    ratios: list[float]
+    target: float | None
+    baseline_ratios: list[float]
     # What is not installed, and what went wrong.
     missing: list[str]
     faults: list[str]
 
     @property
+    def spread(self) -> float | None:
+        """The distance between the best and the worst run, as a share of the median."""
+        if len(self.values) < 2:
+            return None
+        return quotient(max(self.values) - min(self.values), median(self.values))
+
+    @property
     def of_target(self) -> float | None:
-        return None if self.ratio is None else self.ratio / self.target
+        return quotient(median(self.ratios), self.target)
 
     @property
     def is_slower(self) -> bool:
-        return self.baseline_ratio is not None and self.baseline_ratio < BASELINE_RATIO_MIN
+        ratio = median(self.baseline_ratios)
+        return ratio is not None and ratio < BASELINE_RATIO_MIN
 
 
 @dataclass
@@ -57,9 +66,6 @@ class Rounds:
     missing: set[str] = field(default_factory=set)
     faults: set[str] = field(default_factory=set)
 
-    def __post_init__(self) -> None:
-        self.beside = self.row.beside
-
     def attempt(self, load: Load, build: Build, whose: str = "") -> Figure | None:
         try:
             figure = load(build)
@@ -74,49 +80,53 @@ class Rounds:
             self.faults.add(whose + figure.fault)
         return figure
 
-    def measure(self, build: Build, baseline: Build | None, *, is_baseline_first: bool) -> None:
+    def measure(self, build: Build, baseline: Build | None, *, is_reversed: bool) -> None:
+        """Ours runs between the others. Their order alternates, so that a drift favours none."""
         one = Round()
         self.rounds.append(one)
-        if baseline and is_baseline_first:
-            one.baseline = self.attempt(self.row.load, baseline, "baseline: ")
-        one.ours = self.attempt(self.row.load, build)
-        if not one.ours:
-            return
-        if baseline and not is_baseline_first:
-            one.baseline = self.attempt(self.row.load, baseline, "baseline: ")
 
-        one.theirs = self.attempt(self.beside.load, build, f"{self.beside.name}: ")
-        if not one.theirs and self.row.otherwise and len(self.rounds) == 1:
-            self.beside = self.row.otherwise
-            one.theirs = self.attempt(self.beside.load, build, f"{self.beside.name}: ")
+        def run_baseline() -> None:
+            if baseline:
+                one.baseline = self.attempt(self.row.load, baseline, BASELINE)
 
-    def ratio(self, ours: Figure | None, other: Figure | None) -> float | None:
-        if not (ours and other):
-            return None
-        is_time = self.row.unit == MILLISECONDS
-        return quotient(other.value, ours.value) if is_time else quotient(ours.value, other.value)
+        def run_ours() -> None:
+            one.ours = self.attempt(self.row.load, build)
+
+        def run_theirs() -> None:
+            if beside := self.row.beside:
+                one.theirs = self.attempt(beside.load, build, f"{beside.name}: ")
+
+        steps = [run_baseline, run_ours, run_theirs]
+        for step in reversed(steps) if is_reversed else steps:
+            step()
+
+    def ratios(self, others: Iterable[Figure | None]) -> list[float]:
+        """Compares within each round, because the machine's speed changes between them."""
+        both = zip((one.ours for one in self.rounds), others, strict=True)
+        pairs = [(ours.value, other.value) for ours, other in both if ours and other]
+        if self.row.unit in COSTS:
+            pairs = [(other, ours) for ours, other in pairs]
+        return [dividend / divisor for dividend, divisor in pairs if divisor]
 
     def result(self) -> Result:
+        row = self.row
         ours = [one.ours for one in self.rounds if one.ours]
+        theirs = [one.theirs for one in self.rounds if one.theirs]
         return Result(
-            feature=self.row.feature,
-            input=self.row.input,
-            unit=self.row.unit,
-            value=median(figure.value for figure in ours),
-            per_cpu_second=median(figure.per_cpu_second for figure in ours),
+            topic=row.topic,
+            feature=row.feature,
+            input=row.input,
+            unit=row.unit,
+            values=[figure.value for figure in ours],
+            cpu_us=median(figure.cpu_us for figure in ours),
             p50_ms=median(figure.p50_ms for figure in ours),
             p99_ms=median(figure.p99_ms for figure in ours),
-            beside=self.beside.name,
-            their_value=median(one.theirs.value for one in self.rounds if one.theirs),
-            ratio=median(self.ratio(one.ours, one.theirs) for one in self.rounds),
-            cpu_ratio=median(
-                quotient(one.ours.per_cpu_second, one.theirs.per_cpu_second)
-                for one in self.rounds
-                if one.ours and one.theirs
-            ),
-            target=self.beside.target,
-            baseline_ratio=median(self.ratio(one.ours, one.baseline) for one in self.rounds),
-            rounds=len(ours),
+            beside=row.beside.name if row.beside and theirs else "",
+            their_values=[figure.value for figure in theirs],
+            their_cpu_us=median(figure.cpu_us for figure in theirs),
+            ratios=self.ratios(one.theirs for one in self.rounds),
+            target=row.beside.target if row.beside and theirs else None,
+            baseline_ratios=self.ratios(one.baseline for one in self.rounds),
             missing=sorted(self.missing),
             faults=sorted(self.faults),
         )

@@ -1,19 +1,33 @@
 """What a row measures, and what it is compared with."""
 
+import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from .programs import Build
 
 MILLISECONDS = "ms"
+FRAMES = "frames"
+SYNCS = "syncs"
+# Less of these is better. Every other unit is a rate.
+COSTS = {MILLISECONDS, FRAMES, SYNCS}
+
+WRITES = "Writes"
+READS = "Reads"
+GROUPS = "Many groups"
+PAUSES = "Pauses"
+SERVERS = "The bundled servers"
+# The parts of the manual's table, in its order.
+TOPICS = [WRITES, READS, GROUPS, PAUSES, SERVERS]
 
 
 @dataclass(frozen=True)
 class Figure:
-    """The result of one load. It is a rate, unless its row's unit is `MILLISECONDS`."""
+    """The result of one run of a load."""
 
     value: float
-    per_cpu_second: float | None = None
+    # The CPU time for each item that `value` counts.
+    cpu_us: float | None = None
     p50_ms: float | None = None
     p99_ms: float | None = None
     # Why the figure cannot be trusted, or which cost is too high.
@@ -25,11 +39,11 @@ Load = Callable[[Build], Figure]
 
 @dataclass(frozen=True)
 class Reference:
-    """A peer or a limit. `target` is the ratio to it that the row should reach."""
+    """A peer, a limit or another load. `target` is the ratio to it that the row should reach."""
 
     name: str
     load: Load
-    target: float
+    target: float | None = None
 
 
 @dataclass(frozen=True)
@@ -38,16 +52,19 @@ class Row:
     input: str
     unit: str
     load: Load
-    beside: Reference
-    # Takes the place of a peer that is not installed.
-    otherwise: Reference | None = None
+    beside: Reference | None = None
+    # Empty for an optional row, which the manual does not show.
+    topic: str = ""
 
     @property
     def name(self) -> str:
-        return f"{self.feature}; {self.input}"
+        return f"{self.feature}; {self.input}".replace("`", "")
+
+    def under(self, topic: str) -> "Row":
+        return dataclasses.replace(self, topic=topic)
 
 
-# Rows that share their servers, and measure a load only once.
+# Rows that share their servers, and run a load only once in a round.
 Section = list[Row]
 
 
@@ -57,9 +74,13 @@ def limit(name: str, value: float, target: float) -> Reference:
 
 def rate(count: float, seconds: float, cpu_seconds: float | None) -> Figure:
     # The kernel counts CPU time in steps of 10 ms.
-    per_cpu_second = count / cpu_seconds if cpu_seconds and cpu_seconds >= 0.05 else None
-    return Figure(count / seconds, per_cpu_second)
+    cpu_us = 1e6 * cpu_seconds / count if cpu_seconds and cpu_seconds >= 0.05 else None
+    return Figure(count / seconds, cpu_us)
 
 
-def clients(count: int) -> str:
-    return "1 client" if count == 1 else f"{count:,} clients"
+def local(count: int) -> str:
+    return f"{count:,} local client{'s' * (count > 1)}"
+
+
+def remote(count: int) -> str:
+    return f"{count:,} remote client{'s' * (count > 1)}"

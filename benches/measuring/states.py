@@ -64,7 +64,7 @@ def step(name: str, entries: int) -> Load:
 @shared
 def release_steps(build: Build, arguments: str) -> list[dict[str, str | float]]:
     arguments += f" --dir {build.scratch()}"
-    return list(build.report(build.program("bench"), arguments)["steps"])
+    return list(build.report([build.program("bench")], arguments)["steps"])
 
 
 def releases() -> Iterator[Row]:
@@ -91,9 +91,8 @@ def back_up(build: Build, state: str, entries: int) -> tuple[Figure, Path]:
     cluster = Cluster(build)
     cluster.start_services(lambda _: command)
     first = cluster.servers[0]
-    variables = {name: first.variables[name] for name in ("PAXOS_PEERS", "PAXOS_SECRET")}
     fill = f"{state} --connect --entries {count} --clients 1 --warm-up 0.1"
-    build.report(command[0], fill, 0, **variables)
+    build.report(command[:1], fill, 0, **cluster.client_variables())
 
     figure = cluster.timed(count, lambda: build.run(paxosctl, "backup", first.dir, destination))
     for server in cluster.servers:

@@ -28,6 +28,7 @@ fn lock_files_have_no_known_vulnerable_versions() {
         "Cargo.lock",
         "verify/fuzz/Cargo.lock",
         "benches/hiqlite/Cargo.lock",
+        "benches/openraft/Cargo.lock",
         "benches/peers/Cargo.lock",
     ];
     for lock in locks.map(read) {

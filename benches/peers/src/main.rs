@@ -3,7 +3,6 @@
 
 mod cores;
 mod figures;
-mod hosts;
 
 /// Benchmarks this library against other consensus libraries.
 #[derive(clap::Parser)]
@@ -15,17 +14,9 @@ enum Command {
         #[arg(long)]
         quick: bool,
     },
-    /// Compare in-process nodes with openraft, and print medians
-    Host {
-        /// Run one short round
-        #[arg(long)]
-        quick: bool,
-    },
 }
 
 fn main() {
-    match <Command as clap::Parser>::parse() {
-        Command::Core { quick } => cores::measure(quick),
-        Command::Host { quick } => hosts::measure(quick),
-    }
+    let Command::Core { quick } = <Command as clap::Parser>::parse();
+    cores::measure(quick);
 }

@@ -36,6 +36,7 @@ mod orders;
 mod outdated_peers;
 mod overload;
 mod power_loss;
+mod rare_writes;
 mod replays;
 mod returns;
 mod rollouts;

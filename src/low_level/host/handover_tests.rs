@@ -27,7 +27,7 @@ const FOREVER: u64 = 1_000_000;
 
 /// Takes this many milliseconds for each batch.
 #[derive(Default)]
-struct Slow(Arc<AtomicU64>);
+pub(super) struct Slow(Arc<AtomicU64>);
 
 #[async_trait::async_trait]
 impl StateMachine for Slow {
@@ -44,15 +44,15 @@ impl StateMachine for Slow {
     async fn query(&self, (): ()) {}
 }
 
-fn id(index: usize) -> ReplicaId {
+pub(super) fn id(index: usize) -> ReplicaId {
     ReplicaId::new(index as u16 + 1)
 }
 
-fn membership() -> Membership {
+pub(super) fn membership() -> Membership {
     Membership::voters_only([0, 1, 2].map(id)).unwrap()
 }
 
-fn storage(index: usize) -> MemoryStorage {
+pub(super) fn storage(index: usize) -> MemoryStorage {
     let cluster = ClusterId::new(7);
     let group = GroupId::default();
     MemoryStorage::formatted(Format {
@@ -63,7 +63,7 @@ fn storage(index: usize) -> MemoryStorage {
     })
 }
 
-async fn leads(node: &Node<Slow>) {
+pub(super) async fn leads(node: &Node<Slow>) {
     eventually("the leader", async || node.watch().borrow().is_leader.then_some(())).await;
 }
 
@@ -75,7 +75,7 @@ fn is_stalled(node: &Node<Slow>) -> bool {
     node.shared().published(|published| published.progress.stall.is_some())
 }
 
-fn is_quiescent(node: &Node<Slow>) -> bool {
+pub(super) fn is_quiescent(node: &Node<Slow>) -> bool {
     node.shared().published(|published| published.is_quiescent)
 }
 

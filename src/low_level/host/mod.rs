@@ -15,6 +15,8 @@ mod handle;
 mod handover_tests;
 mod isolate;
 mod options;
+#[cfg(all(test, feature = "service"))]
+mod rare_write_tests;
 mod rounds;
 mod scheduler;
 mod store;

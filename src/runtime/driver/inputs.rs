@@ -258,10 +258,11 @@ impl Driver {
                     {
                         self.env.mark_status_changed();
                     }
-                    self.hosting.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
-                    if self.links.measure_heartbeat(&self.env, from, now) {
+                    let origin = message.origin.incarnation;
+                    let stands = self.hosting.on_hosted_heartbeat(from, origin, heartbeat);
+                    if self.links.measure_heartbeat(&self.env, from, now) || stands {
                         let Self { clocks, env, replica, links, .. } = self;
-                        clocks.send_reading(env, replica, links, from, now);
+                        clocks.send_reading(env, replica, links, from, stands, now);
                     }
                 }
                 self.timing.time_answer(&self.env, from, message, now);

@@ -274,6 +274,9 @@ impl Driver {
 
     /// Handles all collected inputs.
     fn step(&mut self, now: Time) {
+        if self.env.is_hosted {
+            self.continue_rest(now);
+        }
         if self.env.shares_transport() {
             self.sync_with_host(now);
         }
@@ -328,6 +331,7 @@ impl Driver {
         self.tend(now);
         if self.env.is_hosted {
             self.hosting.slow_timers_if_steady(deps!(self, hosting), &self.log, &self.history, now);
+            self.rest_timers(now);
             self.quiesce_if_idle(now);
         }
         self.publish(now);

@@ -58,6 +58,7 @@ impl Driver {
                 }
                 Output::Idle { wake_at } => {
                     self.timer.wake_at = wake_at;
+                    self.links.flush_accepts(&self.env, &self.replica, now);
                     if self.log.settle_early_values() {
                         self.snapshots.resume_early_image(deps!(self, snapshots), now);
                         self.log.serve_held_pages(&self.env, &mut self.replica, now);
@@ -154,6 +155,7 @@ impl Driver {
             return;
         }
 
+        let first_slot = self.env.is_hosted.then(|| self.replica.next_slot());
         let mut may_propose = self.env.leads
             && self.env.holds.is_empty()
             && !self.requests.awaits_quorum_backlog(deps!(self, requests), now)
@@ -170,6 +172,15 @@ impl Driver {
             may_propose = self.env.leads && self.stop.is_none();
         }
         self.requests.end_dispatch(deps!(self, requests), self.history.is_verified(), now);
+
+        let has_proposed = first_slot.is_some_and(|slot| slot != self.replica.next_slot());
+        if has_proposed
+            && self.stop.is_none()
+            && self.comparisons.on_commands_proposed(deps!(self, comparisons), now)
+        {
+            self.tend_comparisons(now);
+            self.links.hold_accepts();
+        }
     }
 
     /// Publishes the gauges on every call, and the status once per heartbeat, since that takes a

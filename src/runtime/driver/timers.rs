@@ -132,7 +132,7 @@ impl Driver {
 
     /// Compares the history with the peers'. Returns whether this call verified it.
     pub(super) fn check_history(&mut self, now: Time) -> bool {
-        let is_periodic = !self.hosting.defers_periodic_work(now)
+        let is_periodic = !self.hosting.defers_periodic_work(self.env.leads, now)
             && self.history.tick(now, self.env.config.heartbeat_interval / 2)
             && !self.is_idle_without_leader();
         if !is_periodic && self.history.is_quiet() {
@@ -146,6 +146,19 @@ impl Driver {
             self.history.exchange_digests(&self.env, &self.replica, &mut self.links, is_periodic);
         self.snapshots.save_checkpoints(&mut self.history);
         verified_now
+    }
+
+    /// Call it on a hosted group, before the step decides whether to run the timers.
+    pub(super) fn continue_rest(&mut self, now: Time) {
+        if self.hosting.timers_due(self.timer.wake_at).is_some_and(|at| at <= now) {
+            self.rest_timers(now);
+        }
+        self.hosting.record_if_due(deps!(self, hosting), now);
+    }
+
+    pub(super) fn rest_timers(&mut self, now: Time) {
+        let has_requests = self.has_requests();
+        self.hosting.rest_timers(deps!(self, hosting), &self.log, &self.history, has_requests, now);
     }
 
     pub(super) fn quiesce_if_idle(&mut self, now: Time) {
@@ -253,6 +266,7 @@ impl Driver {
 
         let deadlines = [
             timers,
+            self.hosting.record_at(),
             needs_sweep.then(sweep),
             self.requests.deadlines_wake_at(&self.env, self.timer.swept_at),
             self.requests.wake_at(now),
@@ -295,15 +309,17 @@ impl Driver {
         self.env.is_hosted && self.env.leader.is_none() && self.has_no_work()
     }
 
-    fn has_no_work(&self) -> bool {
-        let has_requests = self.env.shared.waiting() > 0
+    fn has_requests(&self) -> bool {
+        self.env.shared.waiting() > 0
             || self.env.shared.call_started().is_some()
             || self.requests.is_busy()
-            || self.env.leads && self.scheduler.needs_attention();
+            || self.env.leads && self.scheduler.needs_attention()
+    }
 
+    fn has_no_work(&self) -> bool {
         let is_comparing = self.history.lowest_conflict(&self.replica).is_some()
             || !self.history.is_verified() && self.env.leader.is_some();
-        !(has_requests || is_comparing || self.links.holds_frames())
+        !(self.has_requests() || is_comparing || self.links.holds_frames())
             && self.log.disk_space() == DiskSpace::Ample
             && self.env.shared.closing() == Closing::No
             && self.replica.is_idle()

@@ -420,6 +420,14 @@ impl HistoryCheck {
         }
     }
 
+    /// Returns whether no history is in doubt, and `peer` has reported this node's latest digest.
+    pub(crate) fn is_level_with(&self, peer: ReplicaId) -> bool {
+        let latest = Some(self.chain.latest().slot);
+        self.verified
+            && self.peers.get(&peer).is_some_and(|peer| peer.agreed >= latest)
+            && self.peers.values().all(|peer| peer.conflict.is_none())
+    }
+
     /// Returns whether the comparison with `peer` supports this node's history.
     ///
     /// A follower needs agreement on everything that it had committed. A leader's peers may lag,

@@ -2,9 +2,10 @@
 
 use core::sync::atomic::Ordering;
 use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use std::sync::Arc;
 
-use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId};
+use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId, Time};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
@@ -16,6 +17,10 @@ use crate::runtime::wire::link_load::LinkLoad;
 use crate::runtime::wire::liveness::Liveness;
 use crate::runtime::wire::quiescence::Reach;
 use crate::types::cluster::replica_ids::{RETURNED_ID_MIN, host_of};
+
+/// The most groups that record at one time. More would save few fsyncs, and delay requests while
+/// they all take their steps.
+const RECORDS_MAX: usize = 64;
 
 /// One group's [`Transport`]. Dropping it tells the group's peers that it has stopped here.
 ///
@@ -296,6 +301,19 @@ impl GroupLink {
         }
         let memory_bytes = state.options.memory_bytes / (state.routes.len() - state.quiescent);
         HostView { is_draining: state.is_draining, memory_bytes, stretch: state.stretch.factor() }
+    }
+
+    /// Returns a time within `delay` at which to record the committed prefix. The groups that get
+    /// the same time write in one round, and so share an fsync.
+    pub(crate) fn join_records(&self, delay: Duration, now: Time) -> Time {
+        let mut state = self.switch.lock();
+        let (at, count) = &mut state.records;
+        if *at <= now || *at > now.after(delay) || *count == RECORDS_MAX {
+            *at = now.after(delay);
+            *count = 0;
+        }
+        *count += 1;
+        *at
     }
 
     /// Marks the group as quiescent. The switch notifies it when a peer's state changes.

@@ -76,6 +76,8 @@ pub(super) struct State {
     /// The number of busy routes.
     pub(super) busy: usize,
     pub(super) stretch: Stretch,
+    /// The latest time that groups have agreed on for their records, and their number. Rule Z15.
+    pub(super) records: (Time, usize),
     /// The time of the journal's writes.
     pub(super) write_time: Arc<SharedDelay>,
     /// The factors that the round trips and the writes called for at the last heartbeat. Rule E15.
@@ -122,6 +124,7 @@ impl State {
             quiescent: 0,
             busy: 0,
             stretch: Stretch::new(),
+            records: (Time::ZERO, 0),
             write_time: Arc::default(),
             timeout_stretches: [1; 2],
             is_in_round: false,

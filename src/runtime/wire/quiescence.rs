@@ -1,16 +1,22 @@
 //! The agreement between two replicas of a group to stop repeating their heartbeats. Does no I/O.
 //!
 //! A heartbeat *stands* once its receiver has accepted an offer for it. The receiver then counts it
-//! as repeated for as long as the hosts' liveness epoch lasts. See rules Z3 and Z4 in protocol.md.
+//! as repeated for as long as the hosts' liveness epoch lasts. See rules Z3, Z4 and Z14 in
+//! protocol.md.
+//!
+//! A write moves only the slots of a heartbeat. The new slots are sent once and are not
+//! acknowledged, because each side can see a loss: it waits until the other reports the slots that
+//! it has committed itself.
 //!
 //! # Invariants
 //!
 //! - A replica withholds its heartbeat from a reachable peer only if the same heartbeat stands
-//!   there, or the peer's host does not run the group.
-//! - A changed heartbeat, or a new epoch, ends the agreement.
+//!   there and the peer holds its slots, or the peer's host does not run the group.
+//! - A new epoch ends the agreement, and so does any change of a heartbeat but a move.
 
 use core::time::Duration;
 
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, Time};
 use paxos_core::message::Heartbeat;
 
@@ -38,22 +44,31 @@ pub(crate) struct Reach {
 pub(crate) struct Newest {
     /// Without its echoes.
     pub(crate) heartbeat: Heartbeat,
-    /// The sequence number of the first heartbeat with these contents.
+    /// The sequence number of the first heartbeat with these contents, apart from moves.
     since: u64,
+    /// Whether it differs from the one before by a move.
+    pub(crate) has_moved: bool,
 }
 
 impl Newest {
-    /// Records the next heartbeat in `newest`. Returns whether its contents have changed.
-    pub(crate) fn record(newest: &mut Option<Self>, next: &Heartbeat) -> bool {
+    /// Records the next heartbeat in `newest`. Returns whether its contents have changed. With
+    /// `may_move`, a change of the slots alone is a *move*, and does not count. Rule Z14.
+    pub(crate) fn record(newest: &mut Option<Self>, next: &Heartbeat, may_move: bool) -> bool {
         let heartbeat = Heartbeat { echoes: Vec::new(), ..*next };
-        if let Some(newest) = newest {
-            newest.heartbeat.sequence = next.sequence;
-            if newest.heartbeat == heartbeat {
+        if let Some(Self { heartbeat: last, has_moved, .. }) = newest {
+            let Heartbeat { sequence, committed, durable, held, .. } = *next;
+            *has_moved = [last.committed, last.durable, last.held] != [committed, durable, held];
+            *last = Heartbeat { sequence, committed, durable, held, echoes: Vec::new(), ..*last };
+
+            // A vote that stays open needs real heartbeats: the leader's replace a lost Commit, and
+            // a follower's echo lets reads pass a slot that cannot be chosen (R14).
+            let is_move = may_move && durable <= committed;
+            if *last == heartbeat && (is_move || !*has_moved) {
                 return false;
             }
         }
 
-        *newest = Some(Self { heartbeat, since: next.sequence });
+        *newest = Some(Self { heartbeat, since: next.sequence, has_moved: false });
         true
     }
 
@@ -92,9 +107,20 @@ impl Agreement {
         !self.reach.is_plain_node
     }
 
-    /// Returns whether neither replica needs the other's heartbeats.
-    pub(crate) fn is_complete(&self) -> bool {
+    /// Returns whether each replica's heartbeat stands at the other.
+    pub(crate) fn is_standing(&self) -> bool {
         self.stands && self.is_accepted && !self.owes_reply
+    }
+
+    /// Returns whether the peer's last heartbeat has named another leader, or none.
+    pub(crate) fn misses_leader(&self, leader: Option<Ballot>) -> bool {
+        self.theirs.as_ref().is_some_and(|theirs| theirs.heartbeat.leader != leader)
+    }
+
+    /// Returns whether neither replica needs the other's heartbeats.
+    pub(crate) fn is_complete(&self, own: &Newest) -> bool {
+        let holds_slots = |theirs: &Newest| theirs.heartbeat.held >= own.heartbeat.committed;
+        self.is_standing() && self.theirs.as_ref().is_some_and(holds_slots)
     }
 
     /// Returns whether heartbeats to the peer are pointless.
@@ -131,7 +157,8 @@ impl Agreement {
 
         let is_new = |theirs: &Newest| heartbeat.sequence > theirs.heartbeat.sequence;
         if self.theirs.as_ref().is_none_or(is_new) {
-            self.stands &= !Newest::record(&mut self.theirs, heartbeat);
+            // Whatever the peer's release: it may know this one's before its own is known here.
+            self.stands &= !Newest::record(&mut self.theirs, heartbeat, true);
             self.is_absent = false;
         }
     }
@@ -167,7 +194,10 @@ impl Agreement {
     /// Decides what to send to the peer now that `own` is due.
     pub(crate) fn on_due(&mut self, own: &Newest, is_idle: bool) -> Due {
         let may_offer = is_idle && own.is_stable();
-        if self.is_complete() || may_offer && self.is_gone() {
+        if own.has_moved && self.is_standing() {
+            return Due::Heartbeat;
+        }
+        if self.is_complete(own) || may_offer && self.is_gone() {
             return Due::Nothing;
         }
 
@@ -179,7 +209,7 @@ impl Agreement {
             epoch,
             sequence: own.heartbeat.sequence,
             accepted: standing.map_or(0, |theirs| theirs.heartbeat.sequence),
-            wants_reply: !self.is_complete(),
+            wants_reply: !self.is_complete(own),
         })
     }
 }

@@ -111,6 +111,18 @@ async fn busy_groups_send_few_heartbeats_and_replace_only_failed_leaders() {
         });
     }
 
+    // With fewer slots the probed group would rest (Z15), and send few heartbeats on any host.
+    let client = nodes[0].client();
+    tokio::spawn(async move {
+        for _ in 0..4000 {
+            for _ in 0..17 {
+                // This leader is about to fail.
+                let _ = client.execute(Op::Mark(0)).await;
+            }
+            sleep(interval).await;
+        }
+    });
+
     // On time, the leader would send 100 heartbeats to its two peers.
     let campaigns = || fleet.nodes.values().map(|node| node.metrics().core.campaigns).sum::<u64>();
     soon("50 intervals with few heartbeats and no election", async {

@@ -16,7 +16,9 @@ use super::{
 };
 
 /// The time from a command to the check that covers it, if the budget allows.
-const CHECK_DELAY: Duration = Duration::from_millis(750);
+pub(crate) const CHECK_DELAY: Duration = Duration::from_millis(750);
+/// A check that costs more does not follow a command at once, since a client's next request waits.
+const PROMPT_COST_MAX: Duration = Duration::from_millis(1);
 /// Checks take one part in this many of one core's time.
 const CPU_SHARE: u32 = 50;
 /// The time over which unused CPU budget accumulates.
@@ -331,6 +333,19 @@ impl Auditor {
         }
     }
 
+    /// Brings forward the check that the commands in flight will need, if it is cheap.
+    pub(super) fn check_promptly(&mut self, group: &impl Group, now: Time) {
+        let is_routine = matches!(self.step, Step::Idle) && self.covered > Slot::ZERO;
+        if is_routine
+            && self.quick_cost <= PROMPT_COST_MAX
+            && self.cpu.available_at(CPU_BURST, now) <= now
+            && group.audited_peers().next().is_some()
+        {
+            self.reserve(now);
+            self.step = Step::Scheduled(Depth::Quick, now);
+        }
+    }
+
     /// Returns how long a check waits for the report of a running replica.
     fn patience(&self, group: &impl Group, check: &Check) -> Duration {
         // That replica may need a snapshot of the chosen state.
@@ -520,12 +535,16 @@ impl Auditor {
         }
     }
 
-    /// Reserves the budget for a check, so that the groups of a host take turns.
     fn schedule(&mut self, now: Time) -> Step {
         let at = self.cpu.available_at(CPU_BURST, now).max(now.after(CHECK_DELAY));
+        self.reserve(now);
+        Step::Scheduled(Depth::Quick, at)
+    }
+
+    /// Reserves the budget for a check, so that the groups of a host take turns.
+    fn reserve(&mut self, now: Time) {
         self.reserved = self.quick_cost + CHECK_OVERHEAD;
         self.cpu.spend(self.reserved * CPU_SHARE, now);
-        Step::Scheduled(Depth::Quick, at)
     }
 
     /// Returns the actions that carry out a verdict, within the limit on repairs.
@@ -711,6 +730,20 @@ mod tests {
         }
         assert_eq!(auditor.actions(&verdict, Time::ZERO), [(id, Action::Withdraw { field: None })]);
         assert_eq!(auditor.actions(&verdict, Time::ZERO.after(REPAIR_INTERVAL)), repair);
+    }
+
+    #[test]
+    fn prompt_checks_need_a_small_state_and_stay_within_the_budget() {
+        let group = Leader([2, 3].map(ReplicaId::new));
+        for (micros, expected) in [(750, 201), (1001, 0)] {
+            let quick_cost = Duration::from_micros(micros);
+            let mut auditor = Auditor { quick_cost, covered: Slot::FIRST, ..Auditor::default() };
+            let checks = (0..1000).filter(|_| {
+                auditor.check_promptly(&group, Time::ZERO);
+                matches!(core::mem::take(&mut auditor.step), Step::Scheduled(..))
+            });
+            assert_eq!(checks.count(), expected);
+        }
     }
 
     #[test]

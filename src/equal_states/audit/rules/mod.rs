@@ -25,7 +25,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 
 use self::auditor::Auditor;
-pub(crate) use self::auditor::Proposal;
+pub(crate) use self::auditor::{CHECK_DELAY, Proposal};
 pub(crate) use self::budget::Budget;
 pub(crate) use self::digests::{Comparison, Mismatch, Outcome};
 pub(crate) use self::marker::{Action, Marker, StringHash};
@@ -231,6 +231,11 @@ impl Audit {
                 self.outputs.push(Output::Send(leader, slot, AuditFrame::Recheck));
             }
         }
+    }
+
+    /// Tells a leader that it has just proposed the first commands for a while.
+    pub(crate) fn on_rare_commands(&mut self, group: &impl Group, now: Time) {
+        self.auditor.check_promptly(group, now);
     }
 
     /// Handles a peer's copy of `slot`, which may have skipped a check that the leader waits for.

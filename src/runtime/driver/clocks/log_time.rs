@@ -41,6 +41,12 @@ impl Sample {
         plus(self.clock, now.since(self.at))
     }
 
+    /// Returns whether the wall clock has kept pace with the monotonic one until `later`.
+    pub(super) fn predicts(self, later: Self) -> bool {
+        let error = self.wall_at(later.at).millis().abs_diff(later.clock.millis());
+        Duration::from_millis(error) <= NOISE
+    }
+
     /// Extrapolates this log time sample to `now`, slowed by [`SLEW`].
     fn log_at(self, now: Time) -> LogClock {
         let elapsed = now.since(self.at);

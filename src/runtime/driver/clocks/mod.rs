@@ -25,6 +25,9 @@ use crate::runtime::wire::frame::{HostFrame, Reading};
 
 /// The minimum time between two readings sent to one peer.
 const READING_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while heartbeats stand and the wall clock runs evenly. The peer extrapolates the last
+/// reading. A slew moves both clocks, so this bounds how long the peer misses one, or a lost reading.
+const STANDING_INTERVAL: Duration = Duration::from_mins(1);
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -32,7 +35,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(super) struct ClockWatch {
     time: LogTime,
-    sent: BTreeMap<ReplicaId, Time>,
+    sent: BTreeMap<ReplicaId, Sample>,
     /// The throttles of the warnings about wall clock skew and about log time being ahead.
     skew_warnings: Throttle<Duration>,
     ahead_warnings: Throttle<Duration>,
@@ -123,26 +126,32 @@ impl ClockWatch {
         peer: ReplicaId,
     ) {
         self.sent.remove(&peer);
-        self.send_reading(env, replica, links, peer, env.clock.now());
+        self.send_reading(env, replica, links, peer, false, env.clock.now());
     }
 
-    /// Sends a reading to a peer that has announced itself, unless one was sent recently.
+    /// Sends a reading to a peer that has announced itself, unless one was sent recently. If its
+    /// heartbeat `stands`, it has followed a write, and most would otherwise cost a reading.
     pub(super) fn send_reading(
         &mut self,
         env: &Env,
         replica: &Replica,
         links: &mut Links,
         to: ReplicaId,
+        stands: bool,
         now: Time,
     ) {
-        let sent_at = self.sent.get(&to);
-        let is_recent = sent_at.is_some_and(|at| now.since(*at) < READING_INTERVAL);
-        if is_recent || !links.releases().has_announced(to) {
+        let last = self.sent.get(&to).copied();
+        let within = |interval| last.filter(|last| now.since(last.at) < interval);
+        if within(READING_INTERVAL).is_some() || !links.releases().has_announced(to) {
             return;
         }
 
-        self.sent.insert(to, now);
         let wall = self.read_clocks(env, replica);
+        if stands && within(STANDING_INTERVAL).is_some_and(|last| last.predicts(wall)) {
+            return;
+        }
+
+        self.sent.insert(to, wall);
         let reading = self.time.reading(wall, env.leads);
         // A lost reading is replaced by the next.
         let _ = links.send_frame(

@@ -11,7 +11,8 @@ use super::view::View;
 use super::{Comparisons, Deps};
 use crate::base::task::spawn_boxed;
 use crate::equal_states::audit::{
-    Action, Audit, AuditFrame, Group, Inspected, Marker, Output, Proposal, StringHash, Subject,
+    Action, Audit, AuditFrame, CHECK_DELAY, Group, Inspected, Marker, Output, Proposal, StringHash,
+    Subject,
 };
 use crate::runtime::driver::leadership::Verdict;
 use crate::runtime::driver::links::upgrade::{AUDITS, XXH3_CHECKS};
@@ -98,6 +99,17 @@ impl Comparisons {
 
     pub(crate) fn request_check(&mut self, deps: &mut Deps<'_>) {
         self.drive_audit(deps, |audit, group| audit.request_check(group, group.applied()));
+    }
+
+    /// Notes that this step has proposed commands. Returns whether a check may now be due. One that
+    /// is proposed in the same step shares their fsyncs and frames.
+    pub(crate) fn on_commands_proposed(&mut self, deps: &mut Deps<'_>, now: Time) -> bool {
+        let pause = now.since(core::mem::replace(&mut self.proposed_at, now));
+        let are_rare = pause >= CHECK_DELAY && deps.env.audit_subject().is_some();
+        if are_rare {
+            self.drive_audit(deps, |audit, group| audit.on_rare_commands(group, now));
+        }
+        are_rare
     }
 
     /// Tells the audit that a peer's copy of `slot` has replaced the state.

@@ -10,7 +10,7 @@ mod view;
 
 use std::collections::BTreeMap;
 
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::replica::Replica;
 
 use self::skips::Skipping;
@@ -29,6 +29,8 @@ pub(super) struct Comparisons {
     agreement: Agreement,
     /// As leader, the batches of requests that each member has taken since the last check.
     batches: BTreeMap<ReplicaId, u64>,
+    /// When a hosted group's leader last proposed commands.
+    proposed_at: Time,
 }
 
 /// What this part borrows for a call.

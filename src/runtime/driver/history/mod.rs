@@ -26,6 +26,10 @@ impl HistoryCheck {
             self.set_verified();
         }
 
+        // Every peer gets the leader's digest, so an equal one would tell it nothing.
+        let leader = env.leader.map(Ballot::leader).filter(|_| env.is_hosted);
+        let is_periodic = is_periodic && !leader.is_some_and(|leader| self.is_level_with(leader));
+
         let mut unannounced = Vec::new();
         for peer in links.connected() {
             if links.releases().has_announced(peer) {

@@ -3,6 +3,7 @@
 //! A plain node and a host's main group have none of this.
 
 mod quiescence;
+mod rest;
 mod returning_clients;
 mod slowdown;
 
@@ -10,6 +11,7 @@ use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::replica::Replica;
 use smallvec::SmallVec;
 
+use self::rest::Rest;
 use self::returning_clients::ReturningClients;
 use self::slowdown::Slowdown;
 use crate::runtime::driver::{Env, Links, Timing};
@@ -55,6 +57,7 @@ struct Hosted {
     /// The time at which the driver last read its host's state.
     synced_at: Time,
     slowdown: Slowdown,
+    rest: Rest,
     returning_clients: ReturningClients,
     /// The group's share of the host's memory, half for cached values and half for proposals.
     memory_bytes: usize,
@@ -72,6 +75,7 @@ impl Hosting {
             sent_heartbeat: false,
             synced_at: Time::ZERO,
             slowdown: Slowdown::default(),
+            rest: Rest::default(),
             returning_clients: ReturningClients::default(),
             memory_bytes: 0,
         };

@@ -4,7 +4,8 @@
 //! # Invariants
 //!
 //! - A quiescent driver resumes, and renews the heartbeats that stand, before it handles any input.
-//! - The driver becomes quiescent only in a step in which its heartbeat was due and unchanged.
+//! - The driver becomes quiescent only in a step in which its heartbeat was due, and unchanged
+//!   apart from a move.
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, Priority, ReplicaId, Time};
@@ -13,6 +14,7 @@ use paxos_core::replica::Replica;
 use smallvec::SmallVec;
 
 use super::{Deps, Hosted, Hosting, entry};
+use crate::runtime::driver::links::upgrade::SINCE_0_1_10;
 use crate::runtime::wire::quiescence::{Agreement, Due, Newest};
 use crate::runtime::wire::switch_frame::SwitchFrame;
 
@@ -20,6 +22,13 @@ impl Hosted {
     /// Returns whether the peer's host is unreachable or does not run the group.
     pub(super) fn is_gone(&self, peer: ReplicaId) -> bool {
         self.agreements.iter().any(|(id, agreement)| *id == peer && agreement.is_gone())
+    }
+
+    /// Returns whether every running peer lets a heartbeat stand while its slots move. A peer of an
+    /// earlier release would wait for the next heartbeat, and then elect another leader. Rule Z14.
+    pub(super) fn may_move(&self, deps: &Deps<'_>) -> bool {
+        let knows_moves = |peer| deps.links.releases().knows(peer, SINCE_0_1_10);
+        deps.replica.peers().iter().all(|&peer| knows_moves(peer) || self.is_gone(peer))
     }
 }
 
@@ -42,11 +51,13 @@ impl Hosting {
     ) -> Option<bool> {
         let hosted = self.hosted.as_deref_mut()?;
         let has_notice = hosted.link.has_notice();
-        let was_slowed = hosted.slowdown.is_active();
+        let was_slowed = hosted.slowdown.is_active() || hosted.rest.until.is_some();
         if has_notice || has_controls {
             hosted.slowdown.alert(deps.env.config.election_timeout, now);
+            hosted.rest.end_by(now);
         }
-        hosted.ran_timers = wake_at.is_none_or(|at| at <= now) && !hosted.slowdown.defers(now);
+        let is_deferred = hosted.slowdown.defers(now) || hosted.rest.defers(now);
+        hosted.ran_timers = wake_at.is_none_or(|at| at <= now) && !is_deferred;
         hosted.sent_heartbeat = false;
 
         let was_quiescent = core::mem::take(&mut hosted.is_quiescent);
@@ -83,8 +94,10 @@ impl Hosting {
             if let Some((incarnation, at)) = agreement.on_reach(reach) {
                 deps.replica.renew_heartbeat(peer, incarnation, at, now);
                 extension.confirm(incarnation, at);
-                if agreement.is_complete() {
+                if hosted.own.as_ref().is_some_and(|own| agreement.is_complete(own)) {
                     deps.links.forget_heartbeats_of(peer);
+                } else {
+                    deps.links.renew_heartbeat_of(peer, at);
                 }
             }
             if let Some((incarnation, at)) =
@@ -117,11 +130,13 @@ impl Hosting {
         };
 
         hosted.sent_heartbeat = true;
-        if Newest::record(&mut hosted.own, heartbeat) {
+        let may_move = hosted.may_move(deps);
+        if Newest::record(&mut hosted.own, heartbeat, may_move) {
             hosted.agreements.iter_mut().for_each(|(_, agreement)| agreement.on_own_change());
         }
 
         let own = hosted.own.as_ref();
+        hosted.rest.on_own_heartbeat(deps.env, own.is_some_and(|own| own.has_moved), now);
         let is_idle = deps.replica.is_idle();
         let due = deps.replica.peers().iter().map(|&peer| {
             let known = find_agreement(&mut hosted.agreements, peer).zip(own);
@@ -142,17 +157,17 @@ impl Hosting {
         }
     }
 
+    /// Returns whether this replica's heartbeat and the peer's still stand.
     pub(crate) fn on_hosted_heartbeat(
         &mut self,
         from: ReplicaId,
         incarnation: Incarnation,
         heartbeat: &Heartbeat,
-    ) {
-        if let Some(hosted) = &mut self.hosted
-            && let Some(agreement) = find_agreement(&mut hosted.agreements, from)
-        {
-            agreement.on_heartbeat(incarnation, heartbeat);
-        }
+    ) -> bool {
+        let Some(hosted) = self.hosted.as_deref_mut() else { return false };
+        let Some(agreement) = find_agreement(&mut hosted.agreements, from) else { return false };
+        agreement.on_heartbeat(incarnation, heartbeat);
+        agreement.is_standing()
     }
 
     /// Handles a frame of the host channel if it belongs to quiescence. Returns whether it did.
@@ -218,7 +233,8 @@ impl Hosting {
                 && own.heartbeat.priority == priority()
         };
         let is_settled = |(peer, agreement): &(ReplicaId, Agreement)| {
-            agreement.is_complete() || agreement.is_gone() && !replica.hears(*peer)
+            hosted.own.as_ref().is_some_and(|own| agreement.is_complete(own))
+                || agreement.is_gone() && !replica.hears(*peer)
         };
         peers.is_empty()
             || hosted.sent_heartbeat

@@ -25,7 +25,7 @@ use crate::runtime::worker::apply::SWEEP_INTERVAL;
 /// After a change, the timers run on time for this many election timeouts.
 const ALERT_TIMEOUTS: u32 = 2;
 /// Slowed timers run at least this often within a request's timeout. A retransmission takes three.
-const TICKS_PER_REQUEST: u32 = 4;
+pub(super) const TICKS_PER_REQUEST: u32 = 4;
 /// Requests are checked for timeouts this often between two slowed heartbeats.
 const SWEEPS_PER_TICK: u32 = 2;
 
@@ -38,9 +38,9 @@ pub(super) struct Slowdown {
     /// Whether the group has had a request since it was last quiescent.
     pub(super) is_busy: bool,
     /// The time before which the replica's timers do not run.
-    until: Option<Time>,
+    pub(super) until: Option<Time>,
     /// The time before which they are not slowed again.
-    alert_until: Time,
+    pub(super) alert_until: Time,
     /// The leader at the end of the last step.
     leader: Option<Ballot>,
 }
@@ -64,13 +64,17 @@ impl Slowdown {
 impl Hosting {
     /// Returns the time at which the replica's timers run next, if it wants them at `wake_at`.
     pub(crate) fn timers_due(&self, wake_at: Option<Time>) -> Option<Time> {
-        let until = self.hosted.as_ref().and_then(|hosted| hosted.slowdown.until);
+        let until =
+            self.hosted.as_ref().and_then(|hosted| hosted.slowdown.until.max(hosted.rest.until));
         wake_at.map(|at| until.map_or(at, |until| at.max(until)))
     }
 
-    /// Returns whether periodic work should wait for a later step, with the slowed timers.
-    pub(crate) fn defers_periodic_work(&self, now: Time) -> bool {
-        self.hosted.as_ref().is_some_and(|hosted| hosted.slowdown.defers(now))
+    /// Returns whether periodic work should wait for a later step, with the timers. A leader that
+    /// rests reports its history first, which spares the followers their own reports.
+    pub(crate) fn defers_periodic_work(&self, leads: bool, now: Time) -> bool {
+        let defers =
+            |hosted: &Hosted| hosted.slowdown.defers(now) || !leads && hosted.rest.defers(now);
+        self.hosted.as_deref().is_some_and(defers)
     }
 
     /// Returns whether the timers are slowed, and this step has not run them.
@@ -86,7 +90,8 @@ impl Hosting {
         message: &Message,
         now: Time,
     ) {
-        let Some(Hosted { slowdown, .. }) = self.hosted.as_deref_mut() else { return };
+        let Some(Hosted { slowdown, rest, .. }) = self.hosted.as_deref_mut() else { return };
+        rest.on_message(&message.body);
         slowdown.is_busy |= matches!(
             message.body,
             Body::Accept(_) | Body::Accepted(_) | Body::Confirm(_) | Body::Confirmed(_)
@@ -136,7 +141,7 @@ impl Hosting {
     }
 
     /// Returns whether the timers have only routine work, and every peer tolerates their delay.
-    fn is_steady(&self, deps: &Deps<'_>, log: &Log, history: &HistoryCheck) -> bool {
+    pub(super) fn is_steady(&self, deps: &Deps<'_>, log: &Log, history: &HistoryCheck) -> bool {
         let Some((hosted, ballot)) = self.hosted.as_deref().zip(deps.env.leader) else {
             return false;
         };

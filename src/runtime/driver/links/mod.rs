@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::config::Config;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::message::Message;
 use paxos_core::port::{Lane, Transport};
 use paxos_core::replica::Replica;
 
@@ -41,6 +42,8 @@ pub(super) struct Links {
     outdated: BTreeSet<ReplicaId>,
     peer_configs: PeerConfigs,
     commit_delay: CommitDelay,
+    /// Present while `Accept`s wait for the replica's last output, so that they can be joined.
+    held_accepts: Option<Vec<Message>>,
     /// The last link that the transport refused.
     refusal: Option<Refusal>,
     /// The last slot whose value was too large for the transport.
@@ -64,6 +67,7 @@ impl Links {
             outdated: BTreeSet::new(),
             peer_configs: PeerConfigs::new(own_config),
             commit_delay: CommitDelay::default(),
+            held_accepts: None,
             refusal: None,
             unsendable: None,
         }

@@ -17,6 +17,7 @@ use paxos_core::output::Role;
 use paxos_core::port::{Channel, Frame, Lane, Sent};
 use paxos_core::replica::Replica;
 use paxos_core::trace::{Delivery, Event};
+use paxos_core::value::Value;
 
 use super::Links;
 use super::upgrade::audit_feature;
@@ -53,7 +54,41 @@ fn leads_at(replica: &Replica, ballot: Ballot) -> bool {
     replica.role() == Role::Leader && replica.leader() == Some(ballot)
 }
 
+/// Moves the values of `next` to `first`, if they follow its own and all fit. Returns whether it did.
+fn join_accepts(first: &mut Message, next: &mut Message, bytes_max: usize) -> bool {
+    let (Body::Accept(first), Body::Accept(next)) = (&mut first.body, &mut next.body) else {
+        return false;
+    };
+
+    let bytes: usize = first.values.iter().chain(&next.values).map(Value::encoded_len).sum();
+    let follows = first.ballot == next.ballot
+        && first.committed == next.committed
+        && first.first.plus(first.values.len() as u64) == next.first;
+    let is_joined = follows && bytes <= bytes_max;
+    if is_joined {
+        first.values.append(&mut next.values);
+    }
+    is_joined
+}
+
 impl Links {
+    /// Sends the slots that were just proposed in one `Accept`. With two, a follower would answer
+    /// twice, and might begin the fsync of the first before the second arrives.
+    pub(crate) fn hold_accepts(&mut self) {
+        self.held_accepts.get_or_insert_default();
+    }
+
+    /// Call it once the replica has no more outputs, and before its next input.
+    pub(crate) fn flush_accepts(&mut self, env: &Env, replica: &Replica, now: Time) {
+        let Some(mut accepts) = self.held_accepts.take() else { return };
+        // Any peer takes a page of values. The other half is for their headers.
+        let bytes_max = env.config.page_bytes_max / 2;
+        accepts.dedup_by(|next, first| join_accepts(first, next, bytes_max));
+        for message in &accepts {
+            self.broadcast(env, replica, message, now);
+        }
+    }
+
     /// Sends the delayed `Commit` if no `Accept` has replaced it in time, or the node is closing.
     pub(crate) fn flush_commit(&mut self, env: &Env, replica: &Replica, now: Time) {
         if let Some(due) = self.commit_delay.due()
@@ -84,7 +119,13 @@ impl Links {
         message: &Message,
         now: Time,
     ) {
-        if !self.commit_delay.holds(message, now) {
+        if self.commit_delay.holds(message, now) {
+            return;
+        }
+
+        if let (Some(accepts), Body::Accept(_)) = (&mut self.held_accepts, &message.body) {
+            accepts.push(message.clone());
+        } else {
             self.broadcast(env, replica, message, now);
         }
     }

@@ -24,7 +24,7 @@ use crate::runtime::wire::switch_frame::{LINKS, MULTI_GROUP, STRETCHES};
 /// Release 0.1.8 was the first to set this bit.
 const SINCE_0_1_8: u64 = 1 << 21;
 /// Releases 0.1.8 and 0.1.9 can announce the same bits. This one tells later releases from both.
-const SINCE_0_1_10: u64 = 1 << 22;
+pub(crate) const SINCE_0_1_10: u64 = 1 << 22;
 /// The bits that every node sets. Earlier releases test them: see docs/formats/host.md.
 const FEATURES: u64 =
     0b1111 | 1 << 13 | 1 << 20 | SINCE_0_1_8 | SINCE_0_1_10 | 1 << 23 | 1 << 30 | 1 << 31;

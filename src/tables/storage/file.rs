@@ -139,7 +139,11 @@ impl PageFile {
 
     /// Releases the file, its lock and, if it was deleted, its space, although readers may remain.
     pub(crate) fn close(&self) {
-        *self.file.write() = None;
+        // A child process that another thread is starting shares the descriptor until its `exec`.
+        // Closing alone would leave the lock with that child, and the next `open` would fail.
+        if let Some(Ok(file)) = self.file.write().take().map(File::into_std) {
+            let _unlocked = file.unlock();
+        }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -573,6 +577,18 @@ mod tests {
         }
         writer.unwrap().join().unwrap();
         assert_eq!(file.scrub(0).unwrap(), (PAGE, None));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn closed_file_is_unlocked_although_a_child_process_shares_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pages");
+        let inherited = paxos_storage::private::create_env_file(&path).unwrap().into_std().unwrap();
+        let file = File::from(inherited.try_clone().unwrap());
+
+        PageFile::new(file, Caches::within(0)).unwrap().close();
+        PageFile::new(File::open(&path).unwrap(), Caches::within(0)).unwrap();
     }
 
     #[test]

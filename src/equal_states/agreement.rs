@@ -129,11 +129,15 @@ impl Agreement {
         self.peers.retain(|id, _| voters.all().contains(id));
         facts.is_contradicted = self.peers.values().any(|peer| peer.differs);
         let last = self.own.range(..=slot).next_back();
-        let Some((&slot, own)) =
-            last.filter(|(slot, _)| facts.is_open(**slot) && may_vouch(facts, **slot))
-        else {
+        let Some((&slot, own)) = last.filter(|(slot, _)| facts.is_open(**slot)) else {
             return Tally::Open;
         };
+        // Suspended tables cannot agree, but must learn that they are outvoted. Otherwise they could
+        // win a later tie of three states, against one that has been answered from.
+        let may_agree = may_vouch(facts, slot);
+        if !may_agree && !facts.audit.is_diverged {
+            return Tally::Open;
+        }
 
         let unknown = Peer::default();
         let mut agreeing = Vec::new();
@@ -159,12 +163,15 @@ impl Agreement {
         let are_most = |count: usize| count * 2 > voters.all().len();
         // A group may choose commands with fewer than most voters, and must then answer them too.
         // Tables that have given up data equal no peer's, so they cannot wait for one.
-        if are_most(agreeing.len()) || voters.is_accept_quorum(&agreeing) || own.is_none() {
+        let are_enough = are_most(agreeing.len()) || voters.is_accept_quorum(&agreeing);
+        if may_agree && (are_enough || own.is_none()) {
             facts.on_agreed(slot);
             return Tally::Agreed;
         }
 
-        let others = || self.peers.values().filter_map(|peer| peer.digests.get(&slot));
+        // Suspended tables get here even if they equal the others, or have given up data.
+        let theirs = || self.peers.values().filter_map(|peer| peer.digests.get(&slot));
+        let others = || theirs().filter(|digest| own.is_some() && *digest != own);
         let has_majority = |digest| are_most(others().filter(|other| *other == digest).count());
         if others().any(has_majority) { Tally::Outvoted } else { Tally::Open }
     }
@@ -232,6 +239,21 @@ mod tests {
         assert_eq!(agreed(3, &[(3, 2, Some(8)), (2, 2, None)]), 0);
         assert_eq!(agreed(3, &[(3, 2, None)]), 0);
         assert_eq!(agreed(3, &[(3, 2, None), (2, 2, None)]), 2);
+    }
+
+    #[test]
+    fn suspended_tables_are_outvoted_only_by_another_digest() {
+        let group = Group((1..=3).map(ReplicaId::new).collect());
+        for (theirs, tally) in [(7, Tally::Open), (8, Tally::Outvoted)] {
+            let mut agreement = Agreement::default();
+            let mut facts = Facts::default();
+            facts.audit.is_diverged = true;
+            agreement.on_own(Slot::new(1), Some(7));
+            for from in [2, 3] {
+                agreement.on_peer(ReplicaId::new(from), Slot::new(1), Some(theirs));
+            }
+            assert_eq!(agreement.judge(Slot::new(1), &group, &mut facts), tally);
+        }
     }
 
     #[test]

@@ -174,7 +174,9 @@ impl Audit {
         self.status.note_peers(group.incarnations());
         self.auditor.note_cost(&inspected, now);
         self.wait_at_least_until(now.after(self.peer_timeout(group) * 2));
-        self.unsent = Some((inspected.slot, Box::new(inspected.report)));
+        let mut report = Box::new(inspected.report);
+        self.status.amend(&mut report);
+        self.unsent = Some((inspected.slot, report));
     }
 
     pub(crate) fn on_frame(

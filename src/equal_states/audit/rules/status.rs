@@ -425,12 +425,25 @@ impl AuditStatus {
 
     /// Stops serving from tables that most voters have computed otherwise, and ranks them last among
     /// equals. Returns whether that is news.
-    pub(crate) fn on_outvoted(&mut self, cause: &str) -> bool {
+    pub(crate) fn on_outvoted(&mut self, slot: Slot, cause: &str) -> bool {
         let was_outdated = self.findings.is_outdated;
         self.on_contested(cause, false);
         // A dispute may have suspended them before the other digests arrived.
-        self.findings.is_outdated |= self.findings.is_suspended && self.choice != Choice::Holds;
+        if self.findings.is_suspended && self.choice != Choice::Holds {
+            self.on_denied(slot);
+        }
         self.findings.is_outdated != was_outdated
+    }
+
+    /// Corrects a report that was begun before the tables were withdrawn. B and C replay a slot and a
+    /// check in one backlog, and their drivers then find that slot outvoted. Reports of serving tables
+    /// would outvote A, which has answered from it.
+    pub(super) fn amend(&self, report: &mut Report) {
+        if self.answer.is_none() && self.findings.is_suspended && self.findings.is_outdated {
+            report.is_diverged = true;
+            report.is_outdated = true;
+            report.evidence.get_or_insert_default().is_suspended = true;
+        }
     }
 
     /// Stops serving from tables that have applied a command which the log skips. They count as having

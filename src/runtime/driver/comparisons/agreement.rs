@@ -8,7 +8,7 @@ use paxos_core::replica::Replica;
 
 use super::{Comparisons, Deps};
 use crate::equal_states::agreement::{TablesDigest, Tally, Voters};
-use crate::equal_states::audit::{AuditFrame, AuditStatus};
+use crate::equal_states::audit::AuditFrame;
 use crate::equal_states::visibility::{Facts, Use};
 use crate::runtime::driver::Env;
 use crate::runtime::mailbox::ApplyMsg;
@@ -69,7 +69,7 @@ fn act_on(env: &Env, slot: Slot, tally: Tally) {
         // parts it from A. With three states and one vote each, the verdict could keep C's.
         Tally::Outvoted => {
             let cause = format!("most voters have computed {slot} otherwise, under another build");
-            env.withdraw_state(&cause, AuditStatus::on_outvoted);
+            env.withdraw_state(&cause, |status, cause| status.on_outvoted(slot, cause));
         }
     }
 }

@@ -304,7 +304,7 @@ impl Rollout {
                     side.facts.on_changed(slot);
                 }
                 let tally = side.agreement.on_own(slot, Some(digest_of(effects)));
-                self.act_on(id, tally);
+                self.act_on(id, slot, tally);
                 let side = self.side(id);
                 side.sent.extend(side.agreement.take_own(&side.facts));
             }
@@ -316,13 +316,13 @@ impl Rollout {
         let differing = side.differing().collect::<Vec<_>>();
         side.has_heard_majority |= matches!(differing[..], [one, other] if one == other);
         let tally = side.agreement.judge(slot, &Group(id), &mut side.facts);
-        self.act_on(id, tally);
+        self.act_on(id, slot, tally);
     }
 
-    fn act_on(&mut self, id: ReplicaId, tally: Tally) {
+    fn act_on(&mut self, id: ReplicaId, slot: Slot, tally: Tally) {
         if tally == Tally::Outvoted {
             let status = &mut self.world.node(id).status;
-            status.on_outvoted("");
+            status.on_outvoted(slot, "");
             let audit = status.facts();
             self.side(id).facts.audit = audit;
         }

@@ -109,6 +109,24 @@ fn outvoted_replica_loses_a_tie_of_three_states() {
 }
 
 #[test]
+fn suspended_replica_learns_that_it_is_outvoted() {
+    let to_all = |id| Step::Exchange { senders: ids(&[id]), reach_all: true };
+    let steps = [
+        audit_whose_notice_misses(1, ALL),
+        exchange(&[2, 3]),
+        command(),
+        audit_whose_notice_misses(2, &[2, 3]),
+        exchange(&[1, 3]),
+        to_all(2),
+        crash(2, 1),
+        to_all(3),
+        audit_whose_notice_misses(1, &[1, 3]),
+        Step::Command(Some(ReplicaId::new(3))),
+    ];
+    assert!(settles(&run([0, 0, 1], &steps)));
+}
+
+#[test]
 fn voter_that_waits_for_a_copy_does_not_let_two_builds_answer() {
     let steps = [exchange(&[1]), exchange(&[2]), Step::Other(world::Step::Trim)];
     let rollout = run([0, 1, 0], &[&steps[..], &[exchange(&[1, 3]), exchange(&[2, 3])]].concat());

@@ -93,3 +93,17 @@ fn h23_panic_changes_the_replay_only_where_another_program_may_have_answered() {
     assert!(!is_changed(false, CHECK.next()));
     assert!(!is_changed(true, CHECK));
 }
+
+#[test]
+fn outvoted_tables_amend_their_report_and_take_no_earlier_verdict() {
+    for mut status in [start(Findings::default()), suspended()] {
+        let mut begun = report(&mut status);
+        status.amend(&mut begun);
+        assert!(!begun.is_outdated);
+
+        status.on_outvoted(CHECK.next(), "");
+        status.amend(&mut begun);
+        assert!(status.answer.is_none());
+        assert_eq!(begun, report(&mut status));
+    }
+}

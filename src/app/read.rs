@@ -1,8 +1,9 @@
 //! Reads of an app's state: closures in the same process, and [`Query`] values from remote clients.
 
-use core::any::TypeId;
+use core::any::{Any, TypeId};
 use core::fmt;
-use std::sync::Arc;
+use core::time::Duration;
+use std::sync::{Arc, PoisonError, RwLock as StdRwLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -13,6 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use super::query::{self, QueryType};
 use super::reply::ByteString;
 use crate::low_level::node::client::Client;
+use crate::low_level::node::client::closures::{Place, timed};
+use crate::runtime::pipeline::timeline::Kind;
 use crate::types::codec::{Cbor, CodecError, CommandCodec as _, DEFAULT_NESTING_MAX, cbor};
 use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::StateMachine;
@@ -324,16 +327,43 @@ impl<A> fmt::Debug for QueryHandler<A> {
 }
 
 /// Runs `read` on the node's state once that is as fresh as `consistency` requires.
-pub(crate) async fn read_with<A, T: Send + 'static>(
+pub(crate) async fn read_with<
+    A: 'static,
+    T: Send + 'static,
+    F: FnOnce(&A) -> T + Send + 'static,
+>(
     client: &Client<impl StateMachine<Query = Read<A>>>,
     consistency: Consistency,
-    read: impl FnOnce(&A) -> T + Send + 'static,
+    read: F,
 ) -> Result<T, ClientError> {
-    let once = Arc::new(Once(Mutex::new((Some(read), None))));
-    client.read(consistency, Read(Source::Local(once.clone()))).await?;
+    let site = client.site(TypeId::of::<F>());
+    let event = client.begin(Kind::Read(consistency));
+    let place = client.place_read(site, consistency, &event).await;
+    let (consistency, deadline) = match event.check(place)? {
+        Place::Queue(consistency, deadline) => (consistency, deadline),
+        Place::Here(state) => {
+            let read = |state: &dyn Any| {
+                let state: &StdRwLock<A> =
+                    state.downcast_ref().expect("an app lends its own state");
+                // This never blocks, because nothing writes to a state that is lent.
+                read(&state.read().unwrap_or_else(PoisonError::into_inner))
+            };
+            let outcome = client.read_here(site, state, read).await;
+            event.finish(&outcome);
+            return outcome;
+        }
+    };
 
-    let (_, result) = &mut *once.0.lock();
-    Ok(result.take().expect("an answered read has run its closure"))
+    let is_timed = site.is_some();
+    let read = move |state: &A| {
+        if is_timed { timed(|| read(state)) } else { (read(state), Duration::ZERO) }
+    };
+    let once = Arc::new(Once(Mutex::new((Some(read), None))));
+    client.queue_read(consistency, Read(Source::Local(once.clone())), deadline, event).await?;
+
+    let (value, took) = once.0.lock().1.take().expect("an answered read has run its closure");
+    site.inspect(|site| site.on_run(took));
+    Ok(value)
 }
 
 /// Has `send` take `query` to a node whose [`QueryHandler`] has `Q`.

@@ -220,7 +220,11 @@ impl<A: App> StateMachine for Replicated<A> {
 
     #[inline]
     fn hooks() -> Hooks<Self> {
-        Hooks { state_access: Some(Self::state_access), tables: None }
+        Hooks {
+            state_access: Some(Self::state_access),
+            lent_state: Some(|machine| machine.shared_state()),
+            tables: None,
+        }
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {

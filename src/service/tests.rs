@@ -15,6 +15,7 @@ mod copies;
 mod crashes;
 mod credentials;
 mod cuts;
+mod direct_reads;
 mod disputes;
 mod evidence;
 mod exports;

@@ -301,7 +301,11 @@ impl<A: TableApp> StateMachine for Tables<A> {
             untyped: |tables| tables,
             untyped_mut: |tables| tables,
         };
-        Hooks { state_access: Some(|tables| tables.audited.access()), tables: Some(tables) }
+        Hooks {
+            state_access: Some(|tables| tables.audited.access()),
+            lent_state: None,
+            tables: Some(tables),
+        }
     }
 
     fn next_timer(&self) -> Option<(LogClock, A::Command)> {

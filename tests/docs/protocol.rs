@@ -33,7 +33,7 @@ fn every_rule_of_the_document_is_quoted() {
         assert!(starts.iter().any(|text| text.starts_with(&rule)), "no test quotes: {rule}");
         rules += 1;
     }
-    assert_eq!(rules, 236, "a rule was added or lost");
+    assert_eq!(rules, 238, "a rule was added or lost");
 }
 
 #[test]

@@ -6,6 +6,9 @@
 //!   applied (rules S6 and S7 of protocol.md).
 //! - A command is reported as rejected only if no attempt can have applied it.
 
+#[cfg(feature = "service")]
+pub(crate) mod closures;
+
 use core::fmt;
 use core::marker::PhantomData;
 use core::num::NonZeroU32;
@@ -446,7 +449,11 @@ impl<M: StateMachine> Client<M> {
     }
 
     fn deadline(&self) -> Time {
-        self.shared.clock.now().after(self.timeout.unwrap_or_else(|| self.shared.request_timeout()))
+        self.deadline_after(self.shared.clock.now())
+    }
+
+    fn deadline_after(&self, now: Time) -> Time {
+        now.after(self.timeout.unwrap_or_else(|| self.shared.request_timeout()))
     }
 
     /// Sends a command in the node's session, retrying until its outcome is known or it times out.
@@ -567,16 +574,30 @@ impl<M: StateMachine> Client<M> {
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
         let event = self.begin(Kind::Read(consistency));
+        self.queue_read(consistency, query, self.deadline(), event).await
+    }
+
+    /// Queues a read at once, and returns its outcome.
+    #[inline]
+    pub(crate) fn queue_read(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+        deadline: Time,
+        event: RequestEvent,
+    ) -> impl Future<Output = Result<M::Answer, ClientError>> + use<M> {
         event.begin_attempt(Stage::Queued);
         let (reply_tx, reply_rx) = oneshot::channel();
         let waiter = Waiter::Query(Box::new(Query::new(query, reply_tx, event.clone())));
-        let kind = RequestKind::Read(consistency);
-        event.check(self.enqueue(kind, self.deadline(), waiter, Attempt::First))?;
+        let queued = self.enqueue(RequestKind::Read(consistency), deadline, waiter, Attempt::First);
 
-        // The node stopped while it held the request.
-        let outcome = reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)));
-        event.finish(&outcome);
-        outcome
+        async move {
+            event.check(queued)?;
+            // The node stopped while it held the request.
+            let outcome = reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)));
+            event.finish(&outcome);
+            outcome
+        }
     }
 
     /// Waits until this node has applied every command acknowledged before this call.

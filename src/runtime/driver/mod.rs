@@ -222,6 +222,11 @@ impl Driver {
                     return Poll::Pending;
                 }
                 Stage::Act => {
+                    if !self.intake.requests.is_empty()
+                        && let Some(direct) = self.env.shared.direct_reads()
+                    {
+                        direct.close_round();
+                    }
                     // Read the clock after collecting the inputs: a lease must be checked against a
                     // time later than the read's arrival (protocol.md, R7).
                     let now = self.env.clock.now();
@@ -323,6 +328,7 @@ impl Driver {
         }
 
         self.requests.reject_late(&self.env);
+        self.requests.publish_read_index(&self.env, &self.history);
         if self.stop.is_none() {
             self.links.flush_commit(&self.env, &self.replica, now);
         }

@@ -161,6 +161,11 @@ impl Admission {
         self.held_by[bucket.index()].fetch_sub(count, Ordering::Relaxed);
     }
 
+    #[cfg(feature = "service")]
+    pub(crate) fn permits(&self) -> usize {
+        self.permits
+    }
+
     /// Returns the number of permits held.
     pub(crate) fn held(&self) -> usize {
         self.held.0.load(Ordering::Relaxed)

@@ -5,6 +5,7 @@ mod batch_cost;
 pub(crate) mod bottleneck;
 mod command_window;
 mod delay_limit;
+pub(crate) mod direct_reads;
 pub(crate) mod drain;
 pub(crate) mod failover;
 pub(crate) mod fair_queue;

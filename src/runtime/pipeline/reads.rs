@@ -91,6 +91,11 @@ impl Reads {
         self.pending.push(waiting);
     }
 
+    /// Returns the newest read index, with the time when it was requested.
+    pub(crate) fn newest(&self) -> Option<(Time, Slot)> {
+        self.newest
+    }
+
     /// Returns a read index that was requested within `lag` of now, if there is one.
     pub(crate) fn recent(&self, lag: Duration, now: Time) -> Option<Slot> {
         self.newest.filter(|(asked_at, _)| now.since(*asked_at) <= lag).map(|(_, point)| point)

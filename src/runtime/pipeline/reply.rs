@@ -23,7 +23,7 @@ use tracing::Span;
 
 use crate::runtime::pipeline::run::Retry;
 use crate::runtime::pipeline::timeline::{self, Stage, Timeline};
-use crate::types::error::{ClientError, Uncertainty};
+use crate::types::error::{ClientError, Rejection, Uncertainty};
 use crate::types::machine::spans::caller_span;
 use crate::types::request::Applied;
 
@@ -178,6 +178,16 @@ impl fmt::Debug for dyn AnyQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Query").finish_non_exhaustive()
     }
+}
+
+/// Logs a panic in a query, and returns its caller's error.
+///
+/// A query changes no state, so the node keeps running. Otherwise a client that retried on each node
+/// would stop them all.
+#[cold]
+pub(crate) fn panic_in_query(slot: Slot, what: &dyn fmt::Display) -> ClientError {
+    tracing::error!(slot = slot.number(), %what, "the state machine panicked in a query");
+    ClientError::Rejected(Rejection::Answer(format!("the state machine panicked: {what}")))
 }
 
 /// Answers that have not been sent yet, each with its caller.

@@ -10,6 +10,7 @@ use crate::equal_states::audit::SharedAudit;
 use crate::equal_states::migration_step::Build;
 use crate::equal_states::skips::SharedSkips;
 use crate::runtime::compat::Checker;
+use crate::runtime::pipeline::direct_reads::DirectReads;
 use crate::types::machine::founding::Founding;
 
 #[derive(Debug, Default)]
@@ -29,6 +30,8 @@ pub(super) struct Setup {
     audit: OnceLock<Arc<SharedAudit>>,
     /// Present if it does so with tables.
     skips: OnceLock<Arc<SharedSkips>>,
+    /// Present if the apply task lends its state to readers.
+    direct_reads: OnceLock<Arc<DirectReads>>,
     /// The executable of a state machine in memory that is not audited.
     build: OnceLock<Build>,
     /// The name of the application, for backups.
@@ -53,6 +56,15 @@ impl Shared {
 
     pub(crate) fn clock_at_start(&self) -> LogClock {
         self.setup.clock.get().copied().unwrap_or_default()
+    }
+
+    pub(in crate::runtime) fn init_direct_reads(&self, reads: Arc<DirectReads>) {
+        self.setup.direct_reads.get_or_init(|| reads);
+    }
+
+    #[inline]
+    pub(crate) fn direct_reads(&self) -> Option<&DirectReads> {
+        self.setup.direct_reads.get().map(Arc::as_ref)
     }
 
     pub(crate) fn init_catalog(&self, is_catalog: bool) {

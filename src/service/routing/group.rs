@@ -84,6 +84,12 @@ impl<T: GroupType> Group<T> {
         self.id
     }
 
+    /// Returns whether this handle uses only its own node's replica.
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_pinned(&self) -> bool {
+        matches!(&*self.target, Target::Pinned(_))
+    }
+
     /// Returns the cluster of a remote client's handle.
     #[cfg(feature = "sim")]
     pub(crate) fn connected_cluster(&self) -> Option<paxos_core::ids::ClusterId> {

@@ -221,7 +221,7 @@ impl<M: StateMachine> Target<M> {
     }
 }
 
-impl<A, M: StateMachine<Query = Read<A>>> Target<M> {
+impl<A: 'static, M: StateMachine<Query = Read<A>>> Target<M> {
     /// Runs `read` on the local replica once it has reached `floor`, or else linearizably.
     pub(super) async fn read_versioned<T: Send + 'static>(
         &self,

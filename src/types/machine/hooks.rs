@@ -3,6 +3,7 @@
 //!
 //! The hooks are constants of the machine's type, so the compiler removes the checks for absent ones.
 
+use core::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,8 +22,12 @@ use crate::equal_states::migration_step::MigrationStep;
 pub struct Hooks<M: StateMachine> {
     /// Gives audits access to the state.
     pub state_access: Option<fn(&M) -> StateAccess>,
+    /// Returns a state that callers may read on their own tasks, while no call of the machine runs.
+    pub lent_state: Option<fn(&M) -> AnyState>,
     pub tables: Option<TableHooks<M>>,
 }
+
+pub(crate) type AnyState = Arc<dyn Any + Send + Sync>;
 
 #[doc(hidden)]
 #[allow(missing_debug_implementations, reason = "it holds only functions")]

@@ -60,7 +60,7 @@ impl Counters {
     }
 }
 
-/// Written only by the apply task.
+/// Written only by the apply task, except that a reader counts its own slow query.
 #[derive(Debug)]
 pub(crate) struct ApplyTime {
     all: Counters,

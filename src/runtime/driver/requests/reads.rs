@@ -136,6 +136,14 @@ impl Requests {
         }
     }
 
+    /// Tells the readers that pass the driver by what [`Requests::take_read`] would check.
+    #[inline]
+    pub(crate) fn publish_read_index(&self, env: &Env, history: &HistoryCheck) {
+        if let Some(direct) = env.shared.direct_reads() {
+            direct.publish(history.is_verified(), self.reads.newest());
+        }
+    }
+
     /// Requests a read index for the pending reads.
     pub(crate) fn dispatch_reads(
         &mut self,

@@ -10,6 +10,7 @@
 //! | [`images`] | snapshots, copies, syncs, damaged files, the floor | `included`; `applied`, `skipped` and `dedup` when the state jumps |
 //! | [`guard`] | audits, skips, checks of a replay, repairs | `parked` when a pause ends; drops the cached replies |
 //! | [`schedule`] | timers and migrations | none |
+//! | [`loan`] | lends the state to readers on other tasks | none |
 //! | [`memory`] | the size of the state | none |
 //!
 //! Only one part runs at a time. While it awaits the state machine, [`inbox`] takes in messages and
@@ -28,6 +29,7 @@
 mod guard;
 mod images;
 mod inbox;
+mod loan;
 mod memory;
 mod rare;
 mod replies;
@@ -48,6 +50,7 @@ use self::images::Images;
 pub(crate) use self::images::{Reopen, overwrite, restore_image, sync_restored};
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
+use self::loan::Loan;
 use self::memory::StateMemory;
 use self::rare::Rare;
 use self::replies::Replies;
@@ -102,6 +105,7 @@ pub(crate) struct ApplyTask<T: ?Sized> {
     guard: Guard,
     schedule: Scheduling,
     memory: StateMemory,
+    loan: Loan,
     /// Last, because it may be unsized.
     pub(crate) machine: T,
 }
@@ -135,6 +139,7 @@ impl<M: StateMachine> Applier<M> {
 
         Self {
             memory: StateMemory::new(&machine, &inbox.shared.meters.memory),
+            loan: Loan::new(&machine, &inbox.shared),
             machine: MachineParts {
                 state: machine,
                 reopen: None,
@@ -179,6 +184,7 @@ impl<M: StateMachine> Applier<M> {
             let _cannot_fail = self.do_rare(Rare::Work(Work::Measure)).await;
         }
         self.report_schedule();
+        self.lend_state();
 
         while !self.inbox.ended {
             // A sync may have ended during a query.
@@ -204,6 +210,7 @@ impl<M: StateMachine> Applier<M> {
             }
         }
 
+        self.try_withhold_state();
         let _cannot_fail = self.do_rare(Rare::End).await;
     }
 
@@ -215,6 +222,9 @@ impl<M: StateMachine> Applier<M> {
         while !self.inbox.shared.is_damaged()
             && let Some(work) = self.inbox.work.pop_front()
         {
+            if !self.try_withhold_state() {
+                self.do_rare(Rare::Readers).await?;
+            }
             match work {
                 // A snapshot restored in the meantime includes this slot.
                 Work::Value(slot, _) if slot <= self.applied => continue,
@@ -244,6 +254,8 @@ impl<M: StateMachine> Applier<M> {
             }
 
             self.inbox.shared.set_applied(self.applied);
+            // Not earlier: a session token takes its slot after the read, and must cover what that saw.
+            self.lend_state();
             if self.inbox.has_reads {
                 self.answer_reads().await?;
             }
@@ -261,6 +273,7 @@ impl<M: StateMachine> Applier<M> {
                 }
                 // A message would wait behind the backlog.
                 if self.inbox.shared.catch_up_above() > self.applied {
+                    self.do_rare(Rare::Readers).await?;
                     self.do_rare(Rare::CatchUp).await?;
                 }
                 self.inbox.check_sync().await;
@@ -268,6 +281,7 @@ impl<M: StateMachine> Applier<M> {
             }
         }
 
+        self.lend_state();
         self.report_skipped();
         self.report_schedule();
         let shared = &self.inbox.shared;

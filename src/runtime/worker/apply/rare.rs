@@ -14,6 +14,7 @@ pub(super) enum Rare<'a> {
     /// Any work but a value or a timer's command.
     Work(Work),
     FailedReplay(StopReason),
+    Readers,
     CatchUp,
     CheckReplay,
     Markers(&'a Batch),
@@ -32,6 +33,7 @@ impl Untyped {
             match rare {
                 Rare::Work(work) => self.do_work(work).await?,
                 Rare::FailedReplay(reason) => self.replace_failed_replay(reason).await?,
+                Rare::Readers => self.await_readers().await,
                 Rare::CatchUp => self.catch_up().await?,
                 Rare::CheckReplay => self.check_replay().await?,
                 Rare::Markers(batch) => self.apply_markers(batch).await?,

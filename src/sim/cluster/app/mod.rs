@@ -341,6 +341,10 @@ impl<A: App> Client for Group<Tracked<A>> {
         let group = limited(self, timeout);
         let Command { id, bytes } = match call {
             Call::Command(command) => command,
+            // A closure soon runs on its caller's task, which a query never does.
+            Call::Query(None) if group.is_pinned() => {
+                return group.read(|state| Look(None).answer(state)).await;
+            }
             Call::Query(slow) => return group.query(Look(slow)).await,
         };
         let reply = group.execute(Write { id, command: decode(&bytes) }).await?;

@@ -6,7 +6,7 @@ use tracing::Instrument as _;
 use super::Applier;
 use super::beside::ReadsBeside;
 use crate::equal_states::visibility::{Use, Visible};
-use crate::runtime::pipeline::reply::{Query, Waiter};
+use crate::runtime::pipeline::reply::{Query, Waiter, panic_in_query};
 use crate::runtime::pipeline::timeline::Stage;
 use crate::runtime::pipeline::waiters::Waiting;
 use crate::types::error::{ClientError, Rejection, StopReason};
@@ -103,13 +103,8 @@ impl<M: StateMachine> Applier<M> {
         if let Some(span) = span {
             answering = Box::pin(answering.instrument(*span));
         }
-        let slot = self.applied.number();
-        let answered = self.inbox.drive_from(began, answering).await.map_err(|what| {
-            // A query changes no state, so the node keeps running. Otherwise a client that
-            // retried on each node would stop them all.
-            tracing::error!(slot, %what, "the state machine panicked in a query");
-            ClientError::Rejected(Rejection::Answer(format!("the state machine panicked: {what}")))
-        });
+        let answered = self.inbox.drive_from(began, answering).await;
+        let answered = answered.map_err(|what| panic_in_query(self.applied, &what));
 
         let refusal = Err(ClientError::Rejected(Rejection::Diverged));
         let answer =

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use paxos_core::ids::Slot;
+use paxos_env::cost::spend;
 use tokio::join;
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,6 @@ use super::simulate;
 use super::support::nodes::{Site, Words, say};
 use crate::runtime::pipeline::direct_reads::QUICK_RUNS;
 use crate::service::AppNode;
-use crate::sim::spend;
 use crate::types::error::{ClientError, Rejection};
 use crate::types::request::Consistency;
 

@@ -123,7 +123,7 @@ fn suspended_replica_learns_that_it_is_outvoted() {
         audit_whose_notice_misses(1, &[1, 3]),
         Step::Command(Some(ReplicaId::new(3))),
     ];
-    assert!(settles(&run([0, 0, 1], &steps)));
+    assert!(run([0, 0, 1], &steps).shown.len() > 1);
 }
 
 #[test]

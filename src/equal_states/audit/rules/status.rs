@@ -130,6 +130,8 @@ struct Answer {
     has_dropped_field: bool,
     /// The first slot after the check in which a command has panicked.
     later_panic: Option<Slot>,
+    /// The last slot in which suspended tables have been outvoted since the check began.
+    outvoted_in: Option<Slot>,
     /// Whether an operator's choice outlasts a verdict that keeps the state.
     keeps_choice: bool,
 }
@@ -430,7 +432,10 @@ impl AuditStatus {
         self.on_contested(cause, false);
         // A dispute may have suspended them before the other digests arrived.
         if self.findings.is_suspended && self.choice != Choice::Holds {
-            self.on_denied(slot);
+            self.findings.is_outdated = true;
+            if let Some(answer) = &mut self.answer {
+                answer.outvoted_in = answer.outvoted_in.max(Some(slot));
+            }
         }
         self.findings.is_outdated != was_outdated
     }
@@ -439,7 +444,8 @@ impl AuditStatus {
     /// check in one backlog, and their drivers then find that slot outvoted. Reports of serving tables
     /// would outvote A, which has answered from it.
     pub(super) fn amend(&self, report: &mut Report) {
-        if self.answer.is_none() && self.findings.is_suspended && self.findings.is_outdated {
+        let is_news = self.answer.as_ref().is_none_or(|answer| answer.outvoted_in.is_some());
+        if is_news && self.findings.is_suspended && self.findings.is_outdated {
             report.is_diverged = true;
             report.is_outdated = true;
             report.evidence.get_or_insert_default().is_suspended = true;
@@ -616,6 +622,12 @@ impl AuditStatus {
     }
 
     fn resume(&mut self) -> Vec<Task> {
+        // The verdict has kept an earlier state. Any other verdict still counts, or tables that each
+        // new slot outvotes would never be repaired.
+        if self.answer.as_ref().is_some_and(|answer| answer.outvoted_in > Some(answer.slot)) {
+            return Vec::new();
+        }
+
         self.end_dispute();
         self.findings.diverged = None;
         self.verify();

@@ -95,7 +95,7 @@ fn h23_panic_changes_the_replay_only_where_another_program_may_have_answered() {
 }
 
 #[test]
-fn outvoted_tables_amend_their_report_and_take_no_earlier_verdict() {
+fn outvoted_tables_amend_their_report() {
     for mut status in [start(Findings::default()), suspended()] {
         let mut begun = report(&mut status);
         status.amend(&mut begun);
@@ -103,7 +103,20 @@ fn outvoted_tables_amend_their_report_and_take_no_earlier_verdict() {
 
         status.on_outvoted(CHECK.next(), "");
         status.amend(&mut begun);
-        assert!(status.answer.is_none());
         assert_eq!(begun, report(&mut status));
+    }
+}
+
+#[test]
+fn tables_that_are_outvoted_after_their_check_are_repaired_but_not_kept() {
+    for (slot, is_kept) in [(CHECK, true), (CHECK.next(), false)] {
+        let mut status = suspended();
+        report(&mut status);
+        status.on_hashed(CHECK, Vec::new());
+        status.on_outvoted(slot, "");
+        assert!(status.has_reported(CHECK));
+
+        status.resume();
+        assert_eq!(!status.is_diverged(), is_kept);
     }
 }

@@ -1,7 +1,6 @@
 //! Runs a closure on a state in memory, on the caller's task if that is safe. Rules R15 and R16.
 
 use core::any::{Any, TypeId};
-use core::cell::Cell;
 use core::future::poll_fn;
 use core::task::Poll;
 use core::time::Duration;
@@ -29,12 +28,6 @@ use crate::types::request::Consistency;
 /// slot would send a whole round of readers to the queue.
 const TRIES: usize = 3;
 
-/// A caller yields after direct reads of this length. A loop of stale reads awaits nothing else, and
-/// would starve other tasks.
-const SLICE: Duration = Duration::from_micros(32);
-/// What a direct read costs beside its closure.
-const OVERHEAD: Duration = Duration::from_nanos(250);
-
 /// Where a read runs.
 pub(crate) enum Place<'a> {
     Here(RwLockReadGuard<'a, AnyState>),
@@ -52,23 +45,6 @@ fn yield_now() -> impl Future<Output = ()> {
         cx.waker().wake_by_ref();
         Poll::Pending
     })
-}
-
-/// Adds a direct read to this thread's slice, and returns whether that is over.
-fn ends_slice(took: Duration) -> bool {
-    thread_local! {
-        static USED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    }
-    // One simulation must not depend on those that its thread has run before.
-    if paxos_env::is_simulated() {
-        return true;
-    }
-
-    let used = USED.take() + took + OVERHEAD;
-    if used < SLICE {
-        USED.set(used);
-    }
-    used >= SLICE
 }
 
 /// Returns the result of `read`, and the time that it took.
@@ -123,7 +99,12 @@ impl<M: StateMachine> Client<M> {
         };
 
         if let Some(index) = index {
-            for _ in 0..TRIES {
+            for tried in 0..TRIES {
+                // A loop of stale reads awaits nothing else. Even if each of 1,000 such tasks yielded
+                // every 30 µs, a write would wait that long for all of them at each of its steps.
+                if tried > 0 || !has_round {
+                    yield_now().await;
+                }
                 // Another reader of the round may have found the closure slow.
                 let may_read = || is_quick() && self.may_read(direct, index);
                 if let Some(state) = direct.borrow().filter(|_| may_read()) {
@@ -135,7 +116,6 @@ impl<M: StateMachine> Client<M> {
                     self.shared.meters.reads.add((!is_counted).into());
                     return Ok(Place::Here(state));
                 }
-                yield_now().await;
             }
         }
         Ok(Place::Queue(consistency, deadline))
@@ -175,6 +155,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Runs a read for which [`Client::place_read`] has borrowed the state.
+    #[cfg_attr(not(feature = "sim"), allow(clippy::unused_async, reason = "a simulation waits"))]
     pub(crate) async fn read_here<T>(
         &self,
         site: Option<&Site>,
@@ -209,9 +190,6 @@ impl<M: StateMachine> Client<M> {
 
         site.inspect(|site| site.on_run(took));
         self.shared.meters.apply_time.on_query(Time::ZERO, Time::ZERO.after(took));
-        if ends_slice(took) {
-            yield_now().await;
-        }
         result
     }
 }

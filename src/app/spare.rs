@@ -62,12 +62,12 @@ impl Spare {
         }
 
         let mut lease = self.0.lock();
-        let shelf = lease.shelf.upgrade().unwrap_or_default();
-        *lease = Lease { shelf: Arc::downgrade(&shelf), timer: JoinSet::new() };
+        let kept = lease.shelf.upgrade().unwrap_or_default();
+        *lease = Lease { shelf: Arc::downgrade(&kept), timer: JoinSet::new() };
         lease.timer.spawn_boxed(async move {
             tokio::time::sleep(LIFETIME).await;
             // Unmapping a large buffer would hold up the runtime.
-            spawn_blocking(move || drop(shelf));
+            spawn_blocking(move || drop(kept));
         });
     }
 }

@@ -19,6 +19,7 @@ use futures::FutureExt as _;
 use futures::future::Shared;
 use parking_lot::Mutex;
 use paxos_core::ids::{Slot, Time};
+use tokio::runtime::RuntimeMetrics;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, oneshot};
 
 use crate::runtime::pipeline::reply::AnswerSender;
@@ -46,6 +47,8 @@ pub(crate) struct DirectReads {
     /// The apply task writes these two.
     is_awaited: AtomicBool,
     has_ended: AtomicBool,
+    /// Absent in a simulation.
+    runtime: Option<RuntimeMetrics>,
     sites: OnceLock<Box<Site>>,
     rounds: Rounds,
     /// The driver: whether the log's history is verified (H5).
@@ -119,6 +122,14 @@ impl DirectReads {
     pub(crate) fn borrow(&self) -> Option<RwLockReadGuard<'_, AnyState>> {
         let state = self.state.try_read().ok().filter(|_| !self.has_ended.load(Ordering::Acquire));
         RwLockReadGuard::try_map(state?, Option::as_ref).ok()
+    }
+
+    /// Returns whether tasks wait in the runtime's global queue.
+    ///
+    /// A worker takes few from there while it has tasks of its own. Readers that never wait would keep
+    /// it so, and the node's tasks are in that queue whenever the journal's thread has woken them.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.runtime.as_ref().is_some_and(|runtime| runtime.global_queue_depth() > 0)
     }
 
     /// Returns whether the apply task waits for the running reads.
@@ -198,11 +209,12 @@ pub(crate) struct Lender {
 }
 
 impl Lender {
-    pub(crate) fn new(state: AnyState) -> Self {
+    pub(crate) fn new(state: AnyState, runtime: Option<RuntimeMetrics>) -> Self {
         let reads = DirectReads {
             state: Arc::new(RwLock::new(Some(state))),
             is_awaited: false.into(),
             has_ended: false.into(),
+            runtime,
             sites: OnceLock::new(),
             rounds: Rounds::default(),
             is_verified: false.into(),
@@ -256,7 +268,7 @@ mod tests {
     use super::*;
 
     fn lent() -> (Lender, Arc<DirectReads>) {
-        let mut lender = Lender::new(Arc::new(()));
+        let mut lender = Lender::new(Arc::new(()), None);
         lender.lend();
         let reads = lender.reads();
         (lender, reads)

@@ -93,6 +93,7 @@ impl<M: StateMachine> Client<M> {
                 // The round may have had an earlier deadline. If not, the queue has the same error.
                 Err(_) => None,
             },
+            _ if direct.has_backlog() => None,
             Consistency::AtLeast(slot) => Some(slot),
             Consistency::Stale { lag_max } => direct.recent_index(lag_max, now),
             Consistency::Quorum => None,
@@ -100,8 +101,7 @@ impl<M: StateMachine> Client<M> {
 
         if let Some(index) = index {
             for tried in 0..TRIES {
-                // A loop of stale reads awaits nothing else. Even if each of 1,000 such tasks yielded
-                // every 30 µs, a write would wait that long for all of them at each of its steps.
+                // A loop of stale reads awaits nothing else, and would starve other tasks.
                 if tried > 0 || !has_round {
                     yield_now().await;
                 }

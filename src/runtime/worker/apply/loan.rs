@@ -11,13 +11,15 @@ pub(super) struct Loan(Option<Lender>);
 
 impl Loan {
     pub(super) fn new<M: StateMachine>(machine: &M, shared: &Shared) -> Self {
+        let is_simulated = paxos_env::is_simulated();
+        let runtime = Handle::try_current().ok().filter(|_| !is_simulated);
+        let runtime = runtime.as_ref().map(Handle::metrics);
         // On the only worker, a closure that turns slow would stop the driver too. A simulated closure
         // blocks no thread.
-        let has_workers = |runtime: Handle| runtime.metrics().num_workers() > 1;
-        let is_safe = || paxos_env::is_simulated() || Handle::try_current().is_ok_and(has_workers);
+        let is_safe = is_simulated || runtime.as_ref().is_some_and(|of| of.num_workers() > 1);
 
-        let lent_state = M::hooks().lent_state.filter(|_| is_safe());
-        let lender = lent_state.map(|state_of| Lender::new(state_of(machine)));
+        let lent_state = M::hooks().lent_state.filter(|_| is_safe);
+        let lender = lent_state.map(|state_of| Lender::new(state_of(machine), runtime));
         Self(lender.inspect(|lender| shared.init_direct_reads(lender.reads())))
     }
 }

@@ -274,7 +274,7 @@ mod tests {
         (lender, reads)
     }
 
-    /// Rule R15.
+    /// A round that was taken could have an index from before the read began. Rule R15.
     #[test]
     fn read_joins_no_round_that_the_driver_has_taken_or_that_outlasts_it() {
         let (_lender, reads) = lent();
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!([joins(5), joins(5)], [false, true]);
     }
 
-    /// Rule R16.
+    /// A reader must not see a slot before it is published, or a stopped node's state. Rule R16.
     #[test]
     fn state_is_not_lent_while_the_apply_task_wants_it_or_after_its_end() {
         let (mut lender, reads) = lent();

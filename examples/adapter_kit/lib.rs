@@ -1,8 +1,3 @@
-//! What the example adapters share: a resolver of names, a scenario to pass and a measurement.
+//! What the example adapters and the shipped carriers share: a scenario to pass.
 
-mod measure;
-mod names;
 pub mod scenario;
-
-pub use crate::measure::measure;
-pub use crate::names::Names;

@@ -15,42 +15,69 @@
 //!
 //! target/release/examples/grpc insert 127.0.0.1:8081 5
 //! target/release/examples/grpc list 127.0.0.1:8083
+//! target/release/examples/grpc ctl status
 //! ```
+//!
+//! `serve --over unary` uses the carrier in unary.rs instead, which needs only unary calls.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example prints")]
 
 mod api;
-mod bench;
-mod carrier;
+mod unary;
 
 use std::error::Error;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::Parser;
-use tokio::net::TcpListener;
-use tonic::service::Routes;
-use tonic::transport::Server;
+use clap::{Parser, ValueEnum};
+use paxos::Settings;
+use paxos_carriers::GrpcCarrier;
 use tonic::transport::server::TcpIncoming;
 
 use crate::api::{Api, Numbers};
-use crate::carrier::{CONNECTION_WINDOW_BYTES, GrpcCarrier, SILENCE_MAX, WINDOW_BYTES};
+use crate::unary::UnaryCarrier;
 
 /// A replicated set of numbers on one gRPC port. A node's settings come from the environment.
 #[derive(Parser)]
 enum Command {
     /// Runs a node.
     Serve {
-        /// Replicates over QUIC, on the UDP port with the same number as the gRPC port.
-        #[arg(long)]
-        no_carrier: bool,
+        /// What carries the cluster's traffic.
+        #[arg(long, default_value = "streams")]
+        over: Over,
     },
     /// Inserts a number, through the node at HOST:PORT.
     Insert { address: String, number: u64 },
     /// Prints all numbers, through the node at HOST:PORT.
     List { address: String },
-    /// Measures gRPC beside TCP, on clusters in this process.
-    Bench,
+    /// Runs a verb of paxosctl over the nodes' carrier, such as `ctl status`.
+    #[command(disable_help_flag = true)]
+    Ctl {
+        /// The same as for the nodes.
+        #[arg(long, default_value = "streams")]
+        over: Over,
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Over {
+    /// Bidirectional calls, with the carrier of the crate paxos-carriers.
+    Streams,
+    /// Unary calls, with this example's own carrier of messages.
+    Unary,
+    /// QUIC, on the UDP port with the same number as the gRPC port.
+    Quic,
+}
+
+impl Over {
+    fn add_to(self, settings: Settings, streams: GrpcCarrier, unary: UnaryCarrier) -> Settings {
+        match self {
+            Self::Streams => settings.carrier(streams),
+            Self::Unary => settings.message_carrier(unary),
+            Self::Quic => settings,
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -59,7 +86,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> ExitCode {
     match command {
-        Command::Serve { no_carrier } => serve((!no_carrier).then(GrpcCarrier::default)),
+        Command::Serve { over } => serve(over),
         Command::Insert { address, number } => print(async {
             api::insert(&address, number).await?;
             Ok(format!("inserted {number}"))
@@ -67,30 +94,29 @@ fn run(command: Command) -> ExitCode {
         Command::List { address } => {
             print(async { Ok(format!("{:?}", api::list(&address).await?)) })
         }
-        Command::Bench => print(async {
-            let loads = [1, 1024].map(paxos::bench::Load::closed);
-            let loads = loads.map(|load| load.duration(Duration::from_secs(5)));
-            Ok(bench::compare(&loads).await?.for_terminal(&[]).to_string())
+        Command::Ctl { over, arguments } => paxosctl::run(arguments, async move |settings| {
+            Ok(over.add_to(settings, GrpcCarrier::default(), UnaryCarrier::default()))
         }),
     }
 }
 
-fn serve(carrier: Option<GrpcCarrier>) -> ExitCode {
+fn serve(over: Over) -> ExitCode {
     paxos::process::run(async |process| {
-        let mut settings = process.settings();
+        let settings = process.settings();
         let address = settings.listen.as_deref().ok_or("set PAXOS_LISTEN to the gRPC address")?;
         let listener = paxos::process::bind("gRPC", address).await?;
 
-        let mut services = Routes::default();
-        if let Some(carrier) = carrier {
-            settings = settings.carrier(carrier.clone());
-            services = services.add_service(carrier);
-        }
+        let carrier = GrpcCarrier::default();
+        let unary = UnaryCarrier::default();
+        let settings = over.add_to(settings, carrier.clone(), unary.clone());
         let node = paxos::open(settings, Numbers::default()).await?;
 
         // Do not wait until the node is ready: it needs this server to meet its peers.
-        let api = Api::new(node.clone());
-        spawn_server(listener, services.add_service(api.clone()));
+        let api = Api::new(node.clone(), unary);
+        let server = GrpcCarrier::server().add_service(carrier).add_service(api.clone());
+        // Small messages would otherwise wait for acknowledgements.
+        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        tokio::spawn(server.serve_with_incoming(incoming));
 
         // Only the API stops before the node, which needs its links to hand over the lead. The
         // graceful shutdown of tonic would wait for those links, and the node for that shutdown.
@@ -102,18 +128,6 @@ fn serve(carrier: Option<GrpcCarrier>) -> ExitCode {
         });
         Ok(node.host())
     })
-}
-
-/// Serves until the runtime ends.
-fn spawn_server(listener: TcpListener, services: Routes) {
-    // Small messages would otherwise wait for acknowledgements.
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let server = Server::builder()
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(SILENCE_MAX))
-        .add_routes(services);
-    tokio::spawn(server.serve_with_incoming(incoming));
 }
 
 /// Runs a command, and prints its output or its error.

@@ -15,28 +15,20 @@
 //!
 //! curl 127.0.0.1:8081/counter --json 5
 //! target/release/examples/websocket add 2
-//! target/release/examples/websocket health 127.0.0.1:8083
+//! target/release/examples/websocket ctl health 127.0.0.1:8083
 //! ```
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example prints")]
 
-mod bench;
-mod carrier;
-
 use std::error::Error;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use clap::Parser;
-use paxos::operations::admin::{Answer, HealthReport, Request};
-use paxos::service::RemoteAdmin;
 use paxos::{AppNode, ClientError, Settings};
-
-use crate::carrier::WebSockets;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -58,42 +50,40 @@ enum Command {
     Serve,
     /// Adds to the counter, as a remote client.
     Add { amount: u64 },
-    /// Prints the health of the node at HOST:PORT.
-    Health { address: String },
-    /// Measures WebSocket beside QUIC and TCP, on clusters in this process.
-    Bench,
+    /// Runs a verb of paxosctl over the carrier, such as `ctl status`.
+    #[command(disable_help_flag = true)]
+    Ctl {
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        arguments: Vec<String>,
+    },
 }
 
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Serve => serve(),
         Command::Add { amount } => print(async {
-            let client = paxos::connect::<Counter>(remote_settings()?).await?;
+            let client = paxos::connect::<Counter>(with_carrier(Settings::from_env()?)).await?;
             Ok(client.execute(amount).await?.to_string())
         }),
-        Command::Health { address } => print(async {
-            let admin = RemoteAdmin::new(remote_settings()?).await?;
-            Ok(serde_json::to_string_pretty(&health(&admin, &address).await?)?)
-        }),
-        Command::Bench => print(async {
-            let loads = [1, 256].map(paxos::bench::Load::closed);
-            let loads = loads.map(|load| load.duration(Duration::from_secs(3)));
-            Ok(bench::compare(&loads).await?.for_terminal(&[]).to_string())
-        }),
+        Command::Ctl { arguments } => {
+            paxosctl::run(arguments, async |settings| Ok(with_carrier(settings)))
+        }
     }
 }
 
 fn serve() -> ExitCode {
     paxos::process::run(async |process| {
-        let carrier = WebSockets::default();
-        let settings = process.settings().carrier(carrier.clone());
+        let settings = process.settings();
         let address = settings.listen.as_deref().ok_or("set PAXOS_LISTEN to the HTTP address")?;
         let listener = process.listen("http", address, None).await?;
-        let node = paxos::open(settings, Counter::default()).await?;
+        let router = Router::new().route("/counter", get(read).post(add));
+
+        let carrier = paxos_carriers::WebSockets::default();
+        let node = paxos::open(settings.carrier(carrier.clone()), Counter::default()).await?;
+        let router = router.route_service("/paxos", carrier);
 
         // Do not wait until the node is ready: it needs this server to meet its peers.
-        let service = Router::new().route("/counter", get(read).post(add)).with_state(node.clone());
-        let server = axum::serve(listener, service.merge(carrier.route()));
+        let server = axum::serve(listener, router.with_state(node.clone()));
         process.spawn(server.with_graceful_shutdown(process.stopping().begun()).into_future());
         Ok(node.host())
     })
@@ -121,17 +111,9 @@ fn reply(outcome: Result<u64, ClientError>) -> Reply {
     })
 }
 
-/// Returns the settings of a program that only dials.
-fn remote_settings() -> Result<Settings, Box<dyn Error>> {
-    Ok(Settings::from_env()?.carrier(WebSockets::default()))
-}
-
-async fn health(admin: &RemoteAdmin, address: &str) -> Result<HealthReport, Box<dyn Error>> {
-    let mut answers = admin.send(address, &Request::Health).await?;
-    match answers.next().await? {
-        Some(Answer::Health(report)) => Ok(report),
-        other => Err(format!("{address} answered {other:?}").into()),
-    }
+/// Adds the carrier of a program that only dials, and so needs no route.
+fn with_carrier(settings: Settings) -> Settings {
+    settings.carrier(paxos_carriers::WebSockets::default())
 }
 
 /// Runs a command, and prints its output or its error.
@@ -151,5 +133,3 @@ async fn print(command: impl Future<Output = Result<String, Box<dyn Error>>>) ->
 
 #[cfg(test)]
 mod nginx_tests;
-#[cfg(test)]
-mod tests;

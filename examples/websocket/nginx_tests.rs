@@ -14,8 +14,7 @@ use paxos::types::request::{RequestNumber, SessionRequest};
 use paxos::{AppClient, Secret, Settings};
 use testkit::{Process, Servers, eventually, find_program, http};
 
-use crate::carrier::WebSockets;
-use crate::{Counter, health};
+use crate::{Counter, with_carrier};
 
 const IS_NODE: &str = "WEBSOCKET_TEST_NODE";
 const SECRET: &str = "the secret of the websocket example's tests";
@@ -71,7 +70,7 @@ impl Cluster {
     }
 
     fn remote_settings(&self, secret: Secret) -> Settings {
-        let mut settings = Settings::default().carrier(WebSockets::default());
+        let mut settings = with_carrier(Settings::default());
         settings.peers = self.public.to_vec();
         settings.credentials = Some(secret.into());
         settings
@@ -81,7 +80,8 @@ impl Cluster {
     async fn expect_count(&self, admin: &RemoteAdmin, count: u64) {
         for address in &self.public {
             eventually("readiness", async || {
-                health(admin, address).await.ok()?.ready.then_some(())
+                let mut answers = admin.send(address, &Request::Health).await.ok()?;
+                matches!(answers.next().await.ok()??, Answer::Health(it) if it.ready).then_some(())
             })
             .await;
             let body = eventually("the counter", async || get(address, "/counter", 200)).await;

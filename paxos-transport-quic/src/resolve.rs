@@ -67,8 +67,13 @@ impl Name {
     }
 }
 
+/// Looks up host names, for a carrier that dials them.
+///
+/// A node drops a dial after its handshake timeout. If each dial began a lookup of its own, a name
+/// server that is slower than that would fail them all. So a lookup outlives the dial that began it,
+/// and a name's last answer is used while the next one is late.
 #[derive(Debug, Default)]
-pub(crate) struct Resolver {
+pub struct Resolver {
     /// Each name in lower case.
     names: Mutex<BTreeMap<String, Arc<watch::Sender<Name>>>>,
 }
@@ -79,7 +84,7 @@ impl Resolver {
     }
 
     /// Resolves `host:port`. Cancel safe: the lookup finishes in the background.
-    pub(crate) async fn lookup(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
+    pub async fn lookup(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }

@@ -73,6 +73,7 @@ pub(crate) fn all() -> Vec<Source> {
         "benches",
         "servers",
         "verify",
+        "paxos-carriers",
         "paxos-core",
         "paxos-env",
         "paxos-storage",

@@ -2,20 +2,18 @@
 
 use std::fs;
 
-use futures::future::try_join_all;
-use paxos::quic::StreamCarrier as _;
+use paxos::transport::StreamCarrier as _;
 use paxos::{AppClient, Secret, Settings};
+use paxos_carriers::GrpcCarrier;
 use testkit::{
     PATIENCE, Process, Servers, eventually, find_program, retry_within, send_signal, wait_for,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
+use tonic::transport::server::TcpIncoming;
 
 use super::{SECRET, Writers, node_command};
 use crate::api::Numbers;
-use crate::bench::serve_carrier;
-use crate::carrier::GrpcCarrier;
-use crate::tests::run_suite;
 
 struct Nginx(Process);
 
@@ -65,25 +63,34 @@ fn public_addresses(nodes: &Servers) -> [String; 3] {
     [0, 1, 2].map(|index| nodes.client_address(index).to_string())
 }
 
-async fn serve_carriers(nodes: &Servers) -> Vec<GrpcCarrier> {
-    let private = [0, 1, 2].map(|index| nodes.peer_address(index).to_string());
-    try_join_all(private.iter().map(|address| serve_carrier(address))).await.unwrap()
+/// Starts a server that has only a new carrier, in the place of a node.
+fn serve_carrier(nodes: &Servers, index: usize) -> GrpcCarrier {
+    let carrier = GrpcCarrier::default();
+    let incoming = TcpIncoming::bind(nodes.peer_address(index)).unwrap().with_nodelay(Some(true));
+    tokio::spawn(GrpcCarrier::server().add_service(carrier.clone()).serve_with_incoming(incoming));
+    carrier
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "external: needs nginx"]
 async fn grpc_carrier_passes_the_suite_behind_nginx() {
     let nodes = Servers::new(0..3);
-    let carriers = serve_carriers(&nodes).await;
+    let carriers = [0, 1, 2].map(|index| serve_carrier(&nodes, index));
     let _nginx = Nginx::start(&nodes, 60);
-    run_suite(&public_addresses(&nodes), &carriers).await;
+
+    let public = public_addresses(&nodes);
+    let addresses = public.each_ref().map(String::as_str);
+    let make = async |address: &str| {
+        carriers[addresses.iter().position(|own| *own == address).unwrap()].clone()
+    };
+    println!("{}", Box::pin(paxos::sim::suite::carrier(addresses, make)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "external: needs nginx"]
 async fn both_sides_of_a_call_end_when_nginx_closes_it_as_old() {
     let nodes = Servers::new(0..3);
-    let carrier = serve_carriers(&nodes).await.remove(0);
+    let carrier = serve_carrier(&nodes, 0);
     let nginx = Nginx::start(&nodes, 60);
     let address = nodes.client_address(0).to_string();
     let mut listener = carrier.listen(&address).unwrap();

@@ -1,4 +1,4 @@
-//! Switches a cluster from QUIC to the carrier and back, by the manual's steps, in a network
+//! Switches a cluster from QUIC to each carrier and back, by the manual's steps, in a network
 //! namespace of its own.
 
 use std::env;
@@ -8,8 +8,7 @@ use testkit::{PATIENCE, Servers, find_program, in_child_process, retry_within};
 
 use super::{Writers, node_command};
 
-const WITH_CARRIER: &str = "grpc serve";
-const WITHOUT_CARRIER: &str = "grpc serve --no-carrier";
+const WITHOUT_CARRIER: &str = "grpc serve --over quic";
 const UDP_RULE: &str = "pref 1 ipproto udp prohibit";
 
 /// Returns true inside the namespace. Outside, runs the current test in it and returns false.
@@ -97,29 +96,40 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "external: needs ip, and permission to create namespaces"]
 async fn switch_from_quic_to_grpc_and_back_loses_no_write() {
-    if !in_namespace() {
-        return;
+    if in_namespace() {
+        switch_and_return("grpc serve").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs ip, and permission to create namespaces"]
+async fn switch_from_quic_to_unary_calls_and_back_loses_no_write() {
+    if in_namespace() {
+        switch_and_return("grpc serve --over unary").await;
+    }
+}
+
+async fn switch_and_return(with_carrier: &str) {
     let mut cluster = Cluster::new();
     (0..3).for_each(|index| cluster.start(index, WITHOUT_CARRIER, None));
     cluster.writers.expect_service(0..3).await;
     cluster.expect_links_on("quic");
 
-    cluster.roll_out(WITH_CARRIER, None).await;
+    cluster.roll_out(with_carrier, None).await;
     cluster.expect_links_on("carrier");
 
     // The TCP ports are tonic's, so only the carrier remains.
     ip(&format!("rule add {UDP_RULE}"));
     assert!(!can_send_udp());
     cluster.writers.expect_service(0..3).await;
-    cluster.start(0, WITH_CARRIER, None);
+    cluster.start(0, with_carrier, None);
     cluster.writers.expect_service(0..3).await;
 
     ip(&format!("rule delete {UDP_RULE}"));
     assert!(can_send_udp());
 
     // The program keeps the carrier's TCP port, so the way back takes two rounds.
-    cluster.roll_out(WITH_CARRIER, Some("tcp,quic")).await;
+    cluster.roll_out(with_carrier, Some("tcp,quic")).await;
     cluster.roll_out(WITHOUT_CARRIER, Some("quic")).await;
     cluster.expect_links_on("quic");
     cluster.writers.expect_service(0..3).await;

@@ -1,87 +1,112 @@
-//! A carrier over gRPC, which is one more service of a tonic server. It also needs [`Names`].
-//! The library's mutual TLS runs inside each call, so the service checks no credentials.
+//! A carrier over gRPC. Each connection is one bidirectional call, whose messages are its bytes.
 
+use std::fmt;
 use std::future::ready;
-use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use adapter_kit::Names;
 use bytes::{Bytes, BytesMut};
-use futures::channel::mpsc::{Receiver, Sender, channel};
+use futures::channel::mpsc::{Sender, channel};
 use futures::{SinkExt as _, Stream, StreamExt as _, future::BoxFuture};
-use http::uri::{Authority, PathAndQuery};
+use http::uri::PathAndQuery;
 use hyper_util::client::legacy::connect::HttpConnector;
+use paxos_transport_quic::{Resolver, StreamCarrier};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{sleep, timeout};
-use tonic::{Request, Response, Status, Streaming, body::Body, transport::Endpoint};
+use tonic::transport::{Endpoint, Error, Server};
+use tonic::{Request, Response, Status, Streaming, body::Body};
 use tonic_prost::ProstCodec;
+
+use crate::shared_port::{
+    Backlog, CHUNK_BYTES_MAX, KEEPALIVE_INTERVAL, Listener, REFUSAL, SILENCE_MAX, accept, authority,
+};
 
 /// Its messages are `google.protobuf.BytesValue`, which prost implements for `Bytes`.
 const METHOD: &str = "/paxos.Carrier/Connect";
-/// The most calls that wait for the node to accept them. Further ones get `UNAVAILABLE`.
-pub(crate) const BACKLOG: usize = 128;
-pub(crate) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// A chunk with its tag and length. A larger message ends the call.
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES_MAX + 4;
-/// A call carries at most one flow-control window per round trip. Set it on the server too.
-pub(crate) const WINDOW_BYTES: u32 = 4 << 20;
+/// A call carries at most one flow-control window per round trip.
+const WINDOW_BYTES: u32 = 4 << 20;
 /// The largest window of HTTP/2, for the server. A proxy may put many calls on one connection, and
 /// a call whose reader has stalled keeps its share of that connection's window.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// An idle call sends empty messages, because a proxy does not forward the pings of HTTP/2.
-pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The other side counts as gone after this long without a message.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(45);
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// The carrier of one node or client. A node also passes a clone to its server's `add_service`.
+type MakeEndpoint = dyn Fn(&str) -> Result<Endpoint, Error> + Send + Sync;
+
+/// Carries a node's traffic over calls of `/paxos.Carrier/Connect`, beside your own gRPC services.
+///
+/// Pass it to `settings.carrier`. A node also passes a clone to `add_service`, on the server that
+/// [`GrpcCarrier::server`] begins.
 #[derive(Clone, Default)]
-pub(crate) struct GrpcCarrier {
-    /// Leads to the node's listener, and is closed once that is dropped.
-    incoming: Arc<Mutex<Option<Sender<DuplexStream>>>>,
-    names: Names,
+pub struct GrpcCarrier {
+    backlog: Backlog,
+    names: Arc<Resolver>,
+    endpoint: Option<Arc<MakeEndpoint>>,
 }
 
-impl paxos::quic::StreamCarrier for GrpcCarrier {
-    type Stream = DuplexStream;
-    type Listener = Receiver<DuplexStream>;
-
-    /// Binds nothing, because the server owns the port.
-    fn listen(&self, _address: &str) -> io::Result<Self::Listener> {
-        let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
-        if incoming.as_ref().is_some_and(|sender| !sender.is_closed()) {
-            return Err(ErrorKind::AddrInUse.into());
-        }
-
-        // The channel has one further slot for its sender.
-        let (sender, listener) = channel(BACKLOG - 1);
-        *incoming = Some(sender);
-        Ok(listener)
+impl GrpcCarrier {
+    /// Returns `Server::builder()` with the flow-control windows and the keep-alive that links
+    /// need. With tonic's smaller windows, a stalled call holds up the others on its connection.
+    pub fn server() -> Server {
+        Server::builder()
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_keepalive_interval(Some(SILENCE_MAX))
     }
 
-    async fn accept(&self, listener: &mut Self::Listener) -> io::Result<DuplexStream> {
-        listener.next().await.ok_or_else(|| ErrorKind::NotConnected.into())
+    /// Dials the endpoint that `make` returns for `HOST:PORT`, in place of `http://HOST:PORT`. For
+    /// a port with TLS, return an `https` endpoint with a `tls_config`.
+    ///
+    /// The carrier still opens the socket to `HOST:PORT`, and sets the window and the keep-alive.
+    #[must_use]
+    pub fn with_endpoint(
+        self,
+        make: impl Fn(&str) -> Result<Endpoint, Error> + Send + Sync + 'static,
+    ) -> Self {
+        Self { endpoint: Some(Arc::new(make)), ..self }
+    }
+}
+
+impl fmt::Debug for GrpcCarrier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcCarrier").finish_non_exhaustive()
+    }
+}
+
+impl StreamCarrier for GrpcCarrier {
+    type Stream = DuplexStream;
+    type Listener = Listener;
+
+    fn listen(&self, _address: &str) -> io::Result<Listener> {
+        self.backlog.listen()
+    }
+
+    async fn accept(&self, listener: &mut Listener) -> io::Result<DuplexStream> {
+        accept(listener).await
     }
 
     /// Gives each call its own TCP connection, so that a snapshot cannot delay a heartbeat.
     async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
-        // The address may come from another node, and must not choose the path.
-        let invalid = |error| io::Error::new(ErrorKind::InvalidInput, error);
-        let authority: Authority = address.parse().map_err(invalid)?;
-        let endpoint = Endpoint::from_shared(format!("http://{authority}"))
-            .map_err(io::Error::other)?
+        // This error displays only "transport error", whatever its cause.
+        let with_cause = |error| io::Error::other(Status::from_error(Box::new(error)));
+
+        let authority = authority(address)?;
+        let endpoint = match &self.endpoint {
+            Some(make) => make(authority.as_str()),
+            None => Endpoint::from_shared(format!("http://{authority}")),
+        };
+        let endpoint = endpoint
+            .map_err(with_cause)?
             .initial_stream_window_size(WINDOW_BYTES)
             .http2_keep_alive_interval(SILENCE_MAX);
 
-        let found = self.names.resolve(address).await?;
+        let found = self.names.lookup(address).await?;
         let resolver = tower::service_fn(move |_| ready(io::Result::Ok(found.clone().into_iter())));
         let mut connector = HttpConnector::new_with_resolver(resolver);
         connector.enforce_http(false);
         connector.set_nodelay(true);
 
-        // This error displays only "transport error", whatever its cause.
-        let with_cause = |error| io::Error::other(Status::from_error(Box::new(error)));
         let connection = endpoint.connect_with_connector(connector).await.map_err(with_cause)?;
         let mut client =
             tonic::client::Grpc::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -108,24 +133,23 @@ impl tower::Service<http::Request<Body>> for GrpcCarrier {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let incoming = Arc::clone(&self.incoming);
-        let accept = tower::service_fn(move |call: Request<Streaming<Bytes>>| {
+        let backlog = self.backlog.clone();
+        let pass_on = tower::service_fn(move |call: Request<Streaming<Bytes>>| {
+            let Some(place) = backlog.reserve() else {
+                return ready(Err(Status::unavailable(REFUSAL)));
+            };
             let (sender, outgoing) = channel(1);
-            let stream = byte_stream(call.into_inner(), sender);
-            let mut node = incoming.lock().unwrap_or_else(PoisonError::into_inner);
-            ready(match node.as_mut().map(|node| node.try_send(stream)) {
-                Some(Ok(())) => Ok(Response::new(outgoing.map(Ok))),
-                Some(Err(_)) | None => Err(Status::unavailable("the node is stopped or busy")),
-            })
+            place.send(byte_stream(call.into_inner(), sender));
+            ready(Ok(Response::new(outgoing.map(Ok))))
         });
         let mut server = tonic::server::Grpc::new(ProstCodec::new())
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Box::pin(async move { Ok(server.streaming(accept, request).await) })
+        Box::pin(async move { Ok(server.streaming(pass_on, request).await) })
     }
 }
 
 /// Turns a call's messages into a stream of bytes. Each direction waits only for its own reader.
-pub(crate) fn byte_stream(
+fn byte_stream(
     mut incoming: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
     mut outgoing: Sender<Bytes>,
 ) -> DuplexStream {
@@ -142,6 +166,7 @@ pub(crate) fn byte_stream(
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES_MAX);
+            // An idle call sends empty messages, because a proxy does not forward HTTP/2's pings.
             let read = timeout(KEEPALIVE_INTERVAL, reader.read_buf(&mut buffer)).await;
             let has_ended = matches!(read, Ok(Ok(0) | Err(_)));
             if has_ended || outgoing.send(buffer.split().freeze()).await.is_err() {
@@ -156,3 +181,6 @@ pub(crate) fn byte_stream(
     tokio::spawn(async { tokio::select!(() = receive => {}, () = send => {}) });
     stream
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,7 +10,7 @@ use tokio::net::{UnixListener, UnixStream};
 /// Keeps one socket file per address in a directory.
 struct UnixSockets(PathBuf);
 
-impl paxos::quic::StreamCarrier for UnixSockets {
+impl paxos::transport::StreamCarrier for UnixSockets {
     type Stream = UnixStream;
     type Listener = UnixListener;
 

@@ -24,6 +24,7 @@
 //! |---|---|
 //! | Write a service | [`app`], [`tables`], [`service`], [`settings`] |
 //! | Run it | [`process`], [`operations`] |
+//! | Carry its traffic your own way | [`transport`] |
 //! | Test and measure it | [`sim`], [`bench`](mod@bench) |
 //! | Spread its keys over groups | [`sharding`] |
 //! | Assemble nodes yourself | [`low_level`] |
@@ -66,6 +67,7 @@ pub mod sharding;
 pub mod sim;
 #[cfg(feature = "tables")]
 pub mod tables;
+pub mod transport;
 pub mod types;
 
 mod base;

@@ -10,8 +10,8 @@ use adapter_kit::scenario;
 use paxos::StateMachine;
 use paxos::core::membership::Member;
 use paxos::low_level::node::{Config, Format, Node};
-use paxos::quic::Carrier;
 use paxos::storage::MemoryStorage;
+use paxos::transport::Carrier;
 use paxos::types::cluster::{ClusterId, GroupId, Membership, ReplicaId};
 use paxos::types::machine::Batch;
 

@@ -8,7 +8,7 @@ use std::{io, net::SocketAddr, time::Duration, time::Instant};
 
 use paxos::core::ids::{Incarnation, ReplicaId};
 use paxos::core::membership::{FormerMember, Member};
-use paxos::core::port::{
+use paxos::transport::{
     Channel, Format, Frame, Sent, Transport, TransportCounters, TransportEvent,
 };
 use tokio::{io::ReadBuf, net::UdpSocket, time::Interval, time::interval};

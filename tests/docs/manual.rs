@@ -18,7 +18,8 @@ fn every_rust_block_is_compiled() {
         let text = read(path);
         let compiled = match path {
             // Other tests compare these blocks with the examples.
-            "README.md" => 1,
+            "README.md" => 2,
+            "docs/paxosctl.md" => 1,
             "docs/recipes.md" | "docs/runbook.md" | "docs/tutorial.md" => rust_blocks(&text).len(),
             _ if doctests.contains(&format!("\"../{path}\"")) => rust_blocks(&text).len(),
             _ => 0,
@@ -37,6 +38,13 @@ fn tutorial_matches_its_crate() {
         .map(|name| read(&format!("examples/tutorial/src/{name}")));
 
     assert_eq!(rust_blocks(&read("docs/tutorial.md")), files);
+}
+
+#[test]
+fn call_of_paxosctl_matches_its_doctest() {
+    let library = read("paxosctl/src/lib.rs").replace("/// ", "").replace("///", "");
+
+    assert!(library.contains(rust_blocks(&read("docs/paxosctl.md"))[0]));
 }
 
 /// Returns the lines of library code that have a string, with continued strings joined.

@@ -1,4 +1,4 @@
-//! Checks the README's copy of the counter example, and the length of its path through the manual.
+//! Checks the README's copies of the examples, and the length of its path through the manual.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +27,17 @@ fn readme_matches_the_counter_example() {
     let program: String = lines.filter(|line| !line.starts_with("#[allow(clippy::")).collect();
     assert_eq!(first_block(&readme, "rust"), program);
     assert!(program.lines().count() <= 25, "a first program must fit on a screen");
+}
+
+#[test]
+fn readme_swaps_the_transport_as_the_websocket_example_does() {
+    let readme = read("README.md");
+    let (_, section) = readme.split_once("\n## Swapping the transport").unwrap();
+    let block = first_block(section, "rust");
+
+    let example = read("examples/websocket/main.rs");
+    let unindented: String = example.split_inclusive('\n').map(str::trim_start).collect();
+    assert!(unindented.contains(&block), "the example lacks these lines:\n{block}");
 }
 
 #[test]

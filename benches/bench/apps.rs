@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use crate::client::Mix;
 use crate::records::{Command, Get, IndexedRecords, Record, Records, StoredRecords};
 use crate::runtime::OwnRuntime;
+use crate::transports::Transport;
 
 /// The records that one command adds to the initial state.
 const FILL_STEP: u64 = 10_000;
@@ -55,6 +56,7 @@ pub(crate) enum StateType {
 pub(crate) struct AppPlan {
     pub(crate) commands: CommandType,
     pub(crate) state: StateType,
+    pub(crate) transport: Transport,
     /// The number of records in the state.
     pub(crate) entries: u64,
     pub(crate) keys: Keys,
@@ -121,9 +123,8 @@ pub(crate) trait Apps {
 
 /// Prepares a cluster with the environment's settings.
 pub(crate) fn cluster(plan: &Plan, app: AppPlan) -> Result<TestCluster, Box<dyn Error>> {
-    let mut settings = Settings::default().with_env()?;
+    let mut settings = app.transport.add_to(Settings::default().with_env()?);
     settings.dir.clone_from(&plan.disk);
-    settings.transport = plan.carrier.into_iter().collect();
     settings.node.snapshot_interval = app.snapshot_interval.or(settings.node.snapshot_interval);
     settings.queue_delay_max = app.queue_delay_max.or(settings.queue_delay_max);
     Ok(TestCluster::with_settings(plan.replicas.into(), settings)?)

@@ -31,6 +31,7 @@ mod table;
 mod target;
 #[cfg(test)]
 mod tests;
+mod transports;
 mod trial;
 
 use std::fs;
@@ -41,11 +42,10 @@ use std::time::Instant;
 
 use bench_keys::Keys;
 use paxos::bench::Measurement;
-use paxos::quic::Carrier;
 use paxos::types::request::Delivery;
 use paxos::{Consistency, Settings};
 
-use crate::apps::StateType;
+use crate::apps::{AppPlan, StateType};
 use crate::created::CreatedGroups;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
@@ -55,6 +55,7 @@ use crate::release::Step;
 use crate::report::{Report, Row};
 use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
+use crate::transports::Transport;
 
 fn main() -> ExitCode {
     let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
@@ -88,7 +89,7 @@ async fn run(mut options: Options) -> Result<Report, String> {
         is_repeated: options.loads.windows(2).any(|pair| pair[0] == pair[1]),
         ..Report::default()
     };
-    for carrier in options.transports.clone() {
+    for transport in options.transports.clone() {
         for index in 0..options.groups.len().max(1) {
             // Each cluster has new keys, and so needs a new directory.
             let scratch = tempfile::Builder::new().prefix("bench-").tempdir_in(&options.dir);
@@ -96,7 +97,8 @@ async fn run(mut options: Options) -> Result<Report, String> {
                 format!("cannot create a directory in {}: {error}", options.dir.display())
             })?;
             options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
-            options.plan.carrier = carrier;
+            options.plan.carrier = transport.built_in();
+            options.app = options.app.map(|app| AppPlan { transport, ..app });
 
             if let (Some(app), Scenario::NextRelease) = (options.app, options.scenario) {
                 let cluster =
@@ -107,7 +109,7 @@ async fn run(mut options: Options) -> Result<Report, String> {
             }
 
             let groups = options.groups.get(index).copied();
-            Box::pin(run_cluster(&options, groups, &mut report)).await?;
+            Box::pin(run_cluster(&options, transport, groups, &mut report)).await?;
         }
     }
     Ok(report)
@@ -116,13 +118,16 @@ async fn run(mut options: Options) -> Result<Report, String> {
 /// Starts one cluster, and adds its measurements to the report.
 async fn run_cluster(
     options: &Options,
+    transport: Transport,
     groups: Option<usize>,
     report: &mut Report,
 ) -> Result<(), String> {
     let Options { plan, trial, kv, transports, .. } = options;
     let disk = plan.disk.as_deref();
     let is_in_process = kv.is_empty() && options.etcd.is_none() && options.role == Role::Both;
-    if is_in_process && groups.is_none() && transports.len() == 1 && !is_local(options) {
+    // The bare round trip is measured between the transports of plain nodes.
+    let has_floor = transports.len() == 1 && !transport.needs_app();
+    if is_in_process && groups.is_none() && has_floor && !is_local(options) {
         report.floor = Some(floor(options, disk).await?);
     }
 
@@ -155,7 +160,7 @@ async fn run_cluster(
     };
 
     let first_row = report.rows.len();
-    let transport = is_in_process.then(|| transport_name(plan.carrier));
+    let transport = is_in_process.then(|| transport.to_string());
     report.rows.extend(rows.into_iter().map(|row| Row {
         groups,
         transport: transport.clone(),
@@ -261,10 +266,6 @@ async fn measure_with_fault(
     Ok((running.finish().await.map_err(|error| error.to_string())?, dip))
 }
 
-fn transport_name(carrier: Option<Carrier>) -> String {
-    carrier.map_or("memory".to_owned(), |carrier| carrier.to_string())
-}
-
 /// Returns whether a node answers every request from its local state.
 fn is_local(Options { plan, trial, .. }: &Options) -> bool {
     let is_stale = matches!(trial.mix.consistency, Consistency::Stale { .. });
@@ -304,7 +305,7 @@ fn setting(options: &Options) -> String {
     } else if let Some(etcd) = &options.etcd {
         vec![format!("{} keys at {}", etcd.entries, etcd.addresses.join(", "))]
     } else if kv.is_empty() {
-        let transports: Vec<_> = options.transports.iter().copied().map(transport_name).collect();
+        let transports: Vec<_> = options.transports.iter().map(Transport::to_string).collect();
         let transport = transports.join(" / ");
         let storage = match options.is_durable {
             true if is_in_memory(&options.dir) => "fsynced logs in memory (give --dir on a disk)",

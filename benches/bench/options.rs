@@ -11,7 +11,6 @@ use clap::error::ErrorKind;
 use clap::{ArgAction, ArgGroup, CommandFactory, Parser, ValueEnum};
 use paxos::Consistency;
 use paxos::bench::Load;
-use paxos::quic::Carrier;
 use paxos::types::request::Delivery;
 use paxos_benches::cluster::Plan;
 
@@ -20,11 +19,13 @@ use crate::client::{Mix, payload};
 use crate::etcd::Etcd;
 use crate::fault::Fault;
 use crate::target::{LINKS_MAX, Placement};
+use crate::transports::Transport;
 use crate::trial::Trial;
 
 const EXAMPLES: &str = "\
 Examples:
   bench --app record --payload 256 --clients 1,64,1024 --transport quic,tcp
+  bench --app record --payload 256,65536 --clients 64 --transport quic,tcp,grpc,websocket,messages
   bench --app record --entries 1000000 --fork --snapshot-every 2 --rate 1000
   bench --app bytes --payload 256 --overload 0.5,3
   bench --app record --payload 256 --overload 3 --queue-delay-max 20
@@ -125,11 +126,8 @@ struct Cli {
     #[arg(value_parser = within(1..=65_536_usize))]
     #[arg(conflicts_with_all = ["kv", "remote", "lease", "spread", "at", "scenario", "metrics"])]
     groups: Vec<usize>,
-    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain;
-    /// a list is run in turn [default: memory; with --app, quic]
-    #[arg(verbatim_doc_comment)]
+    /// Transport between nodes; a list is run in turn [default: memory; with --app, quic]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', action = ArgAction::Set)]
-    #[arg(value_parser = transport)]
     transport: Vec<Transport>,
     /// Add this many milliseconds, up to 50, to each round trip between nodes, by a UDP relay
     #[arg(long, value_name = "MS", value_parser = within(1..=50_u64))]
@@ -336,9 +334,6 @@ struct Cli {
     log: Option<tracing::Level>,
 }
 
-/// A network carrier, or `None` for the in-memory transport.
-type Transport = Option<Carrier>;
-
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Storage {
     /// In memory
@@ -373,7 +368,7 @@ pub(crate) enum Role {
 pub(crate) struct Options {
     pub(crate) role: Role,
     pub(crate) plan: Plan,
-    /// The values of `plan.carrier` to compare.
+    /// The transports to compare. `plan` and `app` have the current one.
     pub(crate) transports: Vec<Transport>,
     pub(crate) app: Option<AppPlan>,
     /// Whether logs are on disk. `plan.disk` is set when a cluster starts.
@@ -412,7 +407,12 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Optio
 impl Cli {
     fn into_options(mut self, arguments: String) -> Result<Options, &'static str> {
         if self.transport.is_empty() {
-            self.transport.push(self.app.map(|_| Carrier::Quic));
+            self.transport.push(self.app.map_or(Transport::Memory, |_| Transport::Quic));
+        }
+        if self.app.is_none() && self.transport.iter().any(|transport| transport.needs_app()) {
+            return Err(
+                "--transport grpc, websocket and messages need --app, such as --app record",
+            );
         }
 
         let scenario = self.scenario()?;
@@ -424,7 +424,7 @@ impl Cli {
             return Err("a scenario needs a single load: give one value for --clients, --rate, \
                         --payload and --transport");
         }
-        if self.round_trip.is_some() && self.transport != [Some(Carrier::Quic)] {
+        if self.round_trip.is_some() && self.transport != [Transport::Quic] {
             return Err("--round-trip needs --transport quic");
         }
         if self.consistency.is_some() && self.reads == 0 {
@@ -436,7 +436,7 @@ impl Cli {
 
         let plan = Plan {
             replicas: self.replicas,
-            carrier: self.transport[0],
+            carrier: self.transport[0].built_in(),
             round_trip: self.round_trip.map(Duration::from_millis),
             disk: None,
             lease: self.lease.map(Duration::from_millis),
@@ -476,9 +476,11 @@ impl Cli {
 
     fn app(&self) -> Result<Option<AppPlan>, &'static str> {
         let Some(commands) = self.app else { return Ok(None) };
-        let has_tls = |transport| matches!(transport, &Some(Carrier::Quic | Carrier::Tcp));
-        if self.storage == Some(Storage::Memory) || !self.transport.iter().all(has_tls) {
-            return Err("--app needs --storage wal, and --transport quic or tcp");
+        let lacks_tls = |transport| matches!(transport, &(Transport::Memory | Transport::TcpPlain));
+        if self.storage == Some(Storage::Memory) || self.transport.iter().any(lacks_tls) {
+            return Err(
+                "--app needs --storage wal, and a --transport other than memory and tcp-plain",
+            );
         }
         if self.fork && !matches!(self.state, StateType::Hash | StateType::Rpds) {
             return Err("--fork applies only to a state in memory");
@@ -509,6 +511,7 @@ impl Cli {
             entries: self.entries,
             keys: self.keys,
             state: self.state,
+            transport: self.transport[0],
             queue_delay_max: self.queue_delay_max.map(Duration::from_millis),
             command_micros: self.command_micros,
             query_micros: self.query_micros,
@@ -536,7 +539,7 @@ impl Cli {
 
     fn scenario(&self) -> Result<Scenario, &'static str> {
         match (self.fault, self.flood, self.slow_follower) {
-            (Some(Fault::Loss), ..) if self.transport != [None] => {
+            (Some(Fault::Loss), ..) if self.transport != [Transport::Memory] => {
                 Err("--fault loss needs --transport memory")
             }
             (Some(Fault::KillLeader), ..) if self.replicas < 3 => {
@@ -591,11 +594,6 @@ fn within<T: Clone + Display + FromStr + PartialOrd>(
         let number = text.parse().ok().filter(|number| range.contains(number));
         number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
     }
-}
-
-fn transport(name: &str) -> Result<Transport, &'static str> {
-    let carrier = (name != "memory").then(|| name.parse()).transpose();
-    carrier.map_err(|_| "expected memory, quic, tcp or tcp-plain")
 }
 
 fn consistency(text: &str) -> Result<Consistency, String> {
@@ -669,6 +667,7 @@ mod tests {
             ("--fault loss --clients 1,2", "needs a single load"),
             ("--fault loss --payload 1,2", "needs a single load"),
             ("--app vec --transport quic,memory", "--app needs"),
+            ("--transport quic,grpc", "need --app"),
             ("--app vec --groups 2 --state tables", "needs --state hash"),
             ("--app vec --groups 2 --connect", "cannot be used with '--connect"),
             ("--repeat 2 --overload 3", "cannot be used with '--overload"),

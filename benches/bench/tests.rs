@@ -194,9 +194,10 @@ async fn dropping_a_run_stops_its_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transports_share_one_table() {
-    let report = run("--smoke --app vec --transport quic,tcp").await;
+    let names = ["quic", "tcp", "grpc", "websocket", "messages"];
+    let report = run(&format!("--smoke --app vec --transport {}", names.join(","))).await;
 
-    assert_eq!(crate::table::table(&report).columns()[0].cells, ["quic", "tcp"]);
+    assert_eq!(crate::table::table(&report).columns()[0].cells, names);
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
     assert!(report.rows.iter().filter_map(|row| row.allocations_per_answer).all(|each| each > 1.0));
 

@@ -90,10 +90,6 @@ def writes() -> Iterator[Row]:
         loopback = Reference("loopback's MTU", app)
         yield Row(f"{feature}, MTU of 1,500", name, "writes/s", ethernet, loopback, rows.WRITES)
 
-        tcp = bench(f"{APP} {load} --transport tcp")
-        row = Row(f"{feature} over TCP", name, "writes/s", tcp, Reference("QUIC", app, 1))
-        yield row if load else row.under(rows.WRITES)
-
     node = Reference("a `Node`", bench(f"{NODE} --clients 1"), 0.8)
     yield Row(feature, local(1), "writes/s", bench(f"{APP} --clients 1"), node)
 
@@ -102,6 +98,21 @@ def writes() -> Iterator[Row]:
         node = Reference("a `Node`", bench(f"{NODE} {load}"), 0.8)
         name = f"{local(count)}, 64 at a time"
         yield Row("`App`: `execute_all`", name, "writes/s", bench(f"{APP} {load}"), node)
+
+
+def transports() -> Iterator[Row]:
+    for name, load, messages_target in [(BUSY, "", 0.9), (f"{local(64)}, 64 KiB", LARGE, 0.7)]:
+        quic = bench(f"{APP} {load} --transport quic")
+        for title, transport, target in [
+            ("a carrier of messages", "messages", messages_target),
+            ("TCP", "tcp", 1),
+            ("gRPC", "grpc", None),
+            ("WebSocket", "websocket", None),
+        ]:
+            ours = bench(f"{APP} {load} --transport {transport}")
+            beside = Reference("QUIC", quic, target)
+            feature = f"`App`: writes over {title}"
+            yield Row(feature, name, "writes/s", ours, beside, rows.TRANSPORTS)
 
 
 def implied_by_pure_loads(build: Build) -> Figure:
@@ -233,5 +244,5 @@ def overload() -> Iterator[Row]:
 
 def sections() -> list[Section]:
     requests = [*writes(), *reads()]
-    others = (large_states, tables, groups, distance, failover, overload)
+    others = (transports, large_states, tables, groups, distance, failover, overload)
     return [requests, *(list(each()) for each in others)]

@@ -14,11 +14,12 @@ COSTS = {MILLISECONDS, FRAMES, SYNCS}
 
 WRITES = "Writes"
 READS = "Reads"
+TRANSPORTS = "Transports"
 GROUPS = "Many groups"
 PAUSES = "Pauses"
 SERVERS = "The bundled servers"
 # The parts of the manual's table, in its order.
-TOPICS = [WRITES, READS, GROUPS, PAUSES, SERVERS]
+TOPICS = [WRITES, READS, TRANSPORTS, GROUPS, PAUSES, SERVERS]
 
 
 @dataclass(frozen=True)

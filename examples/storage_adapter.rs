@@ -1,18 +1,19 @@
 //! A complete storage on redb, with groups and snapshots. docs/adapters.md is the guide.
 //!
 //! `Redb` and `open` are the storage. The rest runs the conformance suite and a cluster on it.
+//! With arguments, such as `recover DIR`, this program is `paxosctl` for nodes on that storage.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
+use std::ffi::OsString;
 use std::path::Path;
+use std::process::ExitCode;
 
 use adapter_kit::scenario;
 use paxos::Settings;
 use paxos::core::port::Storage;
 use paxos::core::sim::suite::storage::{Testbed, run};
 use paxos::low_level::node::Format;
-use paxos::operations::backup::Backup;
-use paxos::service::RestoreOrder;
 use paxos::storage::ordered::{Change, Entry, OrderedStorage, OrderedStore, StoreError};
 use paxos::types::error::StorageError;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, TableError};
@@ -68,8 +69,19 @@ impl Testbed for Directory {
     fn crash(&mut self, _seed: u64) {}
 }
 
+fn ctl(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> ExitCode {
+    paxosctl::run(arguments, async |settings| Ok(settings.storage_adapter(open)))
+}
+
+fn main() -> Result<ExitCode, Box<dyn Error>> {
+    if std::env::args_os().len() > 1 {
+        return Ok(ctl(std::env::args_os().skip(1)));
+    }
+    check().map(|()| ExitCode::SUCCESS)
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn check() -> Result<(), Box<dyn Error>> {
     let passed = run(|| Directory(TempDir::new().expect("a temporary directory can be created")))?;
     println!("{passed}");
 
@@ -77,9 +89,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let first = addresses[0].clone();
     let adapt = |_: usize, settings: Settings| settings.storage_adapter(open);
     let restore = async |file: &Path, settings: Settings| -> Result<(), Box<dyn Error>> {
-        let backup = Backup::open(file)?;
-        RestoreOrder::record_with(&settings, &first)?.restore(&backup)?;
-        Ok(())
+        let dir = settings.dir.ok_or("no directory")?;
+        let address = format!("--address={first}");
+        let code = ctl([Path::new("restore"), file, &dir, Path::new(&address)]);
+        if code == ExitCode::SUCCESS { Ok(()) } else { Err("the restore failed".into()) }
     };
     Box::pin(scenario::run_restoring(addresses, adapt, restore)).await?;
     println!("a cluster on redb was founded, changed, backed up and restored");

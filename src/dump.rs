@@ -16,9 +16,9 @@ use paxos_env::fs;
 use crate::app;
 use crate::operations::backup::sink::{Sink, copy_snapshot};
 use crate::operations::backup::state_files::TABLES;
-use crate::operations::backup::{BackupError, file};
+use crate::operations::backup::{BackupError, StoppedLog, file};
 use crate::runtime::snapshot::image::HeadReader;
-use crate::service::{has_commands, not_found, open_log, slots_after};
+use crate::service::{has_commands, not_found, open_log, select_group, slots_after};
 #[cfg(feature = "tables")]
 use crate::tables::copies::json::RowWriter;
 #[doc(hidden)]
@@ -71,13 +71,25 @@ impl Dump {
     ///
     /// Fails if the node runs, if a file is damaged, or if the state is only in the log. The output is
     /// then incomplete.
-    pub fn write(mut self, source: impl AsRef<Path>, out: impl Write) -> io::Result<u64> {
+    pub fn write(self, source: impl AsRef<Path>, out: impl Write) -> io::Result<u64> {
         let source = source.as_ref();
         if !fs::is_dir(source) {
             return self.write_backup(source, fs::File::open(source)?, out);
         }
 
-        let (mut log, state_dir) = open_log(source, self.group)?;
+        let (mut log, _) = open_log(source, self.group)?;
+        self.write_from(&mut log, source, out)
+    }
+
+    /// Like [`Dump::write`], for the node in `source`, whose log is open already.
+    #[doc(hidden)]
+    pub fn write_from(
+        mut self,
+        log: &mut dyn StoppedLog,
+        source: &Path,
+        out: impl Write,
+    ) -> io::Result<u64> {
+        let state_dir = select_group(log, source, self.group)?;
         let mut out = BufWriter::new(out);
         let slot = if fs::exists(state_dir.join(TABLES))? {
             out.write_all(b"{")?;
@@ -96,7 +108,7 @@ impl Dump {
             printer.result(copied)?;
             meta.slot
         };
-        finish(slot, slots_after(&mut log, slot).map_err(io::Error::other)?, &mut out)
+        finish(slot, slots_after(log, slot).map_err(io::Error::other)?, &mut out)
     }
 
     /// Like [`Dump::write`], for a backup file that is read from `input`. Errors call it `name`.

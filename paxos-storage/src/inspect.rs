@@ -83,9 +83,9 @@ pub(crate) fn adapter_error(fs: &impl FileSystem, dir: &Path) -> Option<StorageE
     let home = home.ancestors().take(3).find(|home| is_home(home))?;
 
     let what = format!(
-        "{} keeps its log in a storage adapter, which only the node's own program can open; keep \
-         the directory. To recover from it, that program calls `Survivors::inspect_with` \
-         (docs/adapters.md); to read its state, start the node and take a backup",
+        "{} keeps its log in a storage adapter, which this command cannot open; keep the \
+         directory. Give the node's directory to `recover`, `export`, `dump` or `log show` of a \
+         program that passes the adapter to `paxosctl::run` (docs/paxosctl.md)",
         home.display()
     );
     Some(StorageError::Mismatch { what })

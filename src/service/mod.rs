@@ -46,10 +46,13 @@ pub use self::backups::{
 };
 #[cfg(feature = "sim")]
 pub(crate) use self::control::network::SIMULATED_CARRIER;
+pub use self::directory::adapter_log::open_adapter_log;
 #[cfg(feature = "sim")]
 pub(crate) use self::directory::evidence::START_EMPTY;
 pub use self::directory::state_dir::StateDir;
-pub(crate) use self::directory::stopped::{has_commands, not_found, open_log, slots_after};
+pub(crate) use self::directory::stopped::{
+    has_commands, not_found, open_log, select_group, slots_after,
+};
 #[cfg(feature = "tables")]
 pub(crate) use self::directory::{LOG, REPLICA};
 pub use self::error::{OperationError, ServiceError};

@@ -31,6 +31,7 @@ mod cluster {
 mod leaders;
 
 mod operations {
+    mod adapters;
     mod panics;
     mod paxosctl;
     mod placement;

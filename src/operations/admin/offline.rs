@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use paxos_core::ids::GroupId;
+use paxos_storage::inspect::Inspection;
 
 use crate::operations::admin::directory::{has_several_groups, node_record};
-use crate::operations::backup::stopped::{self, Writes};
+use crate::operations::backup::stopped::{self, StoppedLog, Writes};
 use crate::operations::backup::{self, BackupError, BackupInfo, Recovery, RecoveryError, Survey};
 
 /// The way in which a stopped node's directory is recovered.
@@ -75,17 +76,24 @@ impl<'a> OfflineExport<'a> {
     ///
     /// As [`backup::export_stopped_group`].
     pub fn write(&self, file: &Path) -> Result<BackupInfo, BackupError> {
-        self.write_with(Writes::Acknowledged, file)
+        self.write_from(&mut Inspection::open(self.dir)?, false, file)
     }
 
     /// Like [`OfflineExport::write`], for any replica. The file may lack acknowledged writes.
     pub fn write_as_is(&self, file: &Path) -> Result<BackupInfo, BackupError> {
-        self.write_with(Writes::AsIs, file)
+        self.write_from(&mut Inspection::open(self.dir)?, true, file)
     }
 
-    fn write_with(&self, writes: Writes, file: &Path) -> Result<BackupInfo, BackupError> {
+    /// Like either of the above, from a log that is open already.
+    pub fn write_from(
+        &self,
+        log: &mut dyn StoppedLog,
+        as_is: bool,
+        file: &Path,
+    ) -> Result<BackupInfo, BackupError> {
+        let writes = if as_is { Writes::AsIs } else { Writes::Acknowledged };
         let record = node_record(self.dir);
         let application = record["names"]["application"].as_str();
-        stopped::export(self.dir, self.group, application, writes, file)
+        stopped::export(log, self.dir, self.group, application, writes, file)
     }
 }

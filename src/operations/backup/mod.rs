@@ -58,7 +58,7 @@ pub use progress::Progress;
 #[cfg(feature = "wal")]
 pub use recover::{Recovery, RecoveryError, Survey, SurveyFacts, survey};
 #[cfg(feature = "wal")]
-pub use stopped::{export_stopped, export_stopped_group};
+pub use stopped::{StoppedLog, export_stopped, export_stopped_group};
 
 /// A verified backup file, from which a new cluster can be bootstrapped.
 ///

@@ -22,10 +22,12 @@ use crate::types::error::MakeSnapshotError;
 
 /// The log of a stopped node, in any storage. The methods are those of [`Inspection`], for the newest
 /// snapshot.
-#[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only a service merges groups"))]
-pub(crate) trait StoppedLog: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+#[doc(hidden)]
+pub trait StoppedLog: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     fn turn_to(&mut self, group: GroupId) -> bool;
     fn format(&self) -> &Format;
+    fn slots(&self) -> Option<(Slot, Slot)>;
+    fn is_refused(&self) -> bool;
     fn recovered(&mut self) -> Result<Recovered, StorageError>;
     fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError>;
     fn open_snapshot(
@@ -42,6 +44,14 @@ impl StoppedLog for Inspection {
 
     fn format(&self) -> &Format {
         Self::format(self)
+    }
+
+    fn slots(&self) -> Option<(Slot, Slot)> {
+        Self::slots(self)
+    }
+
+    fn is_refused(&self) -> bool {
+        self.refused().is_some()
     }
 
     fn recovered(&mut self) -> Result<Recovered, StorageError> {
@@ -105,17 +115,17 @@ pub fn export_stopped_group(
     application: Option<&str>,
     file: &Path,
 ) -> Result<BackupInfo, BackupError> {
-    export(dir, group, application, Writes::Acknowledged, file)
+    export(&mut Inspection::open(dir)?, dir, group, application, Writes::Acknowledged, file)
 }
 
 pub(crate) fn export(
+    inspection: &mut dyn StoppedLog,
     dir: &Path,
     group: Option<GroupId>,
     application: Option<&str>,
     required: Writes,
     file: &Path,
 ) -> Result<BackupInfo, BackupError> {
-    let mut inspection = Inspection::open(dir)?;
     if let Some(group) = group
         && !inspection.turn_to(group)
     {
@@ -129,7 +139,7 @@ pub(crate) fn export(
         return Err(BackupError::StateOnDisk(recovered.format.group));
     }
     // A peer refuses a directory that is an old copy.
-    let is_current = inspection.refused().is_none() && has_every_chosen_value(&recovered);
+    let is_current = !inspection.is_refused() && has_every_chosen_value(&recovered);
     if required == Writes::Acknowledged && !is_current {
         return Err(BackupError::MayBeBehind);
     }
@@ -145,7 +155,7 @@ pub(crate) fn export(
     let mut writer = Writer::create(file, origin, application)?;
     let unfinished = writer.unfinished_path();
     private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
-    copy_directory(&mut inspection, &recovered, &mut writer)?;
+    copy_directory(inspection, &recovered, &mut writer)?;
     writer.finish()
 }
 

@@ -1,4 +1,4 @@
-//! Reads and fills the storage adapter of a stopped node, for a restore or a recovery. Everything
+//! Reads and fills the storage adapter of a stopped node, for the verbs of `paxosctl`. Everything
 //! here blocks on the disk.
 //!
 //! # Invariants
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use paxos_core::ids::{ClusterId, GroupId};
+use paxos_core::ids::{ClusterId, GroupId, Slot};
 use paxos_core::port::{
     Format, LoadRange, Loaded, Recovered, SnapshotReader, SnapshotStore, Storage, StorageError,
 };
@@ -28,7 +28,7 @@ use crate::service::directory::{
     storage, write_json,
 };
 use crate::service::error::ServiceError;
-use crate::settings::Adapters;
+use crate::settings::{Adapters, Settings};
 
 /// Begins the name of the copy of `storage.json` that a recovery keeps.
 const KEPT_PREFIX: &str = "storage.of-cluster-";
@@ -47,6 +47,20 @@ pub(crate) struct AdapterLog {
 struct Handles {
     snapshots: Option<Box<dyn SnapshotStore>>,
     storage: Box<dyn Storage>,
+}
+
+/// Locks the stopped node in `dir`, and opens its log. That counts as a start. Returns `None` unless
+/// both the directory and `settings` have a storage adapter.
+#[doc(hidden)]
+pub fn open_adapter_log(
+    dir: &Path,
+    settings: &Settings,
+) -> Result<Option<Box<dyn StoppedLog>>, ServiceError> {
+    if settings.adapters.storage.is_none() {
+        return Ok(None);
+    }
+    let log = AdapterLog::open(&Arc::new(Directory::lock(dir)?), &settings.adapters)?;
+    Ok(log.map(|log| Box::new(log) as Box<dyn StoppedLog>))
 }
 
 impl AdapterLog {
@@ -103,6 +117,19 @@ impl StoppedLog for AdapterLog {
 
     fn format(&self) -> &Format {
         &self.groups[&self.selected].format
+    }
+
+    fn slots(&self) -> Option<(Slot, Slot)> {
+        let Recovered { trimmed, committed, votes, chosen, .. } = &self.groups[&self.selected];
+        let voted = votes.last().map(|vote| vote.slot);
+        let above = voted.max(chosen.last().map(|(slot, _)| *slot));
+        let last = above.unwrap_or(*committed);
+        (last > *trimmed).then(|| (trimmed.next(), last))
+    }
+
+    fn is_refused(&self) -> bool {
+        // A storage that a peer has refused does not recover, so it could not have been opened.
+        false
     }
 
     fn recovered(&mut self) -> Result<Recovered, StorageError> {

@@ -14,6 +14,7 @@ use crate::base::floor::slots_between;
 use crate::equal_states::migration_step;
 use crate::low_level::node::NodeIdentity;
 use crate::operations::backup::state_files::replica_dir;
+use crate::operations::backup::stopped::StoppedLog;
 use crate::service::directory::{LOG, REPLICA};
 
 const LOAD_BYTES_MAX: usize = 1 << 20;
@@ -26,11 +27,20 @@ pub(crate) fn open_log(dir: &Path, group: GroupId) -> io::Result<(Inspection, Pa
     }
 
     let mut log = Inspection::open(home.join(LOG)).map_err(io::Error::other)?;
+    let state_dir = select_group(&mut log, dir, group)?;
+    Ok((log, state_dir))
+}
+
+/// Turns the log of the node in `dir` to `group`, and returns that replica's state directory.
+pub(crate) fn select_group(
+    log: &mut dyn StoppedLog,
+    dir: &Path,
+    group: GroupId,
+) -> io::Result<PathBuf> {
     if !log.turn_to(group) {
         return Err(not_found(dir, format_args!("no replica of {group}")));
     }
-    let state_dir = replica_dir(&home, NodeIdentity::of(log.format()));
-    Ok((log, state_dir))
+    Ok(replica_dir(&dir.join(REPLICA), NodeIdentity::of(log.format())))
 }
 
 pub(crate) fn not_found(dir: &Path, what: impl fmt::Display) -> io::Error {
@@ -47,7 +57,7 @@ pub(crate) fn has_commands(value: &Value) -> bool {
 
 /// Counts the slots after `applied` that have commands, or that the log no longer holds. All those
 /// up to a floor count as one.
-pub(crate) fn slots_after(log: &mut Inspection, applied: Slot) -> Result<u64, StorageError> {
+pub(crate) fn slots_after(log: &mut dyn StoppedLog, applied: Slot) -> Result<u64, StorageError> {
     let group = log.format().group;
     let Some((first, through)) = log.slots() else { return Ok(0) };
 

@@ -56,7 +56,8 @@ pub(super) fn check_kind(directory: &Directory, settings: &Settings) -> Result<(
         }
         (None, Some(_)) => {
             "it has a write-ahead log, but the settings have a storage adapter. If `paxosctl` has just \
-             restored it, restore into an empty directory with `RestoreOrder::record_with` instead"
+             restored it, restore into an empty directory instead, with a program that passes the \
+             adapter to `paxosctl::run`"
         }
     };
     Err(directory.failed(&format!("{cause}. To change the storage, {REPLACE}")))

@@ -1,5 +1,6 @@
 //! Operators' procedures, through `paxosctl`.
 
+mod adapters;
 mod on_disk;
 mod panics;
 mod paxosctl;

@@ -8,10 +8,10 @@ use paxos::dump::Dump;
 use paxos::operations::backup_store::{Download, StoredBackup};
 use paxos::storage::report::directory;
 use paxos::types::cluster::GroupId;
-use tokio::runtime::Runtime;
 
 use crate::backups::{configured, failed};
 use crate::outcome::{Failure, print_error};
+use crate::{adapter, program};
 
 pub(crate) fn run(source: &str, group: Option<GroupId>) -> Result<(), Failure> {
     if group.is_some() && Path::new(source).is_file() {
@@ -22,8 +22,9 @@ pub(crate) fn run(source: &str, group: Option<GroupId>) -> Result<(), Failure> {
     let dump = Dump::new().group(group);
     let written = if Path::new(source).is_file() || directory::is_data(source) {
         dump.write(source, io::stdout().lock())
+    } else if let Some(mut log) = adapter::open(source)? {
+        dump.write_from(&mut *log, Path::new(source), io::stdout().lock())
     } else {
-        directory::check_no_adapter(source).map_err(|error| Failure::Failed(error.to_string()))?;
         dump.write_backup(
             Path::new(source),
             BackupReader::open(source, group)?,
@@ -48,29 +49,27 @@ pub(crate) fn run(source: &str, group: Option<GroupId>) -> Result<(), Failure> {
 struct BackupReader {
     download: Download,
     chunk: Bytes,
-    runtime: Runtime,
 }
 
 impl BackupReader {
     fn open(url: &str, group: GroupId) -> Result<Self, Failure> {
         let (url, options) = configured(Some(url.to_owned()))?;
-        let runtime = Runtime::new().map_err(failed)?;
-        let backup = runtime.block_on(StoredBackup::find(&url, &options)).map_err(failed)?;
+        let backup = program::block_on(StoredBackup::find(&url, &options)).map_err(failed)?;
 
         let name = format!("{}.backup", group.number());
         if backup.manifest().files.iter().all(|file| file.name != name) {
             let url = backup.url();
             return Err(failed(format_args!("{url} has no state of {group}; try --group")));
         }
-        let download = runtime.block_on(backup.read(&name)).map_err(failed)?;
-        Ok(Self { download, chunk: Bytes::new(), runtime })
+        let download = program::block_on(backup.read(&name)).map_err(failed)?;
+        Ok(Self { download, chunk: Bytes::new() })
     }
 }
 
 impl Read for BackupReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            let next = self.runtime.block_on(self.download.next()).map_err(io::Error::other)?;
+            let next = program::block_on(self.download.next()).map_err(io::Error::other)?;
             let Some(chunk) = next else { return Ok(0) };
             self.chunk = chunk;
         }

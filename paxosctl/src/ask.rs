@@ -6,7 +6,6 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use paxos::operations::admin::{Answer, FaultCode, Request};
@@ -99,7 +98,7 @@ pub(crate) fn send(socket: &Path, request: Request) -> Answers {
     let (sender, lines) = mpsc::channel();
     let path = socket.to_owned();
     // `connect` has no timeout, so a detached thread does the I/O.
-    thread::spawn(move || {
+    crate::program::spawn(move || {
         if let Err(error) = exchange(&path, &request, &sender) {
             // The caller may have timed out.
             let _sent = sender.send(Err(error));

@@ -394,6 +394,7 @@ pub(crate) enum Verb {
     ///
     /// It reads an App or tables without their program, and changes no file. For a running node,
     /// first write a file with `export`. Tables need a paxosctl that is built with that feature.
+    /// A storage adapter is opened as for a start, which it records.
     #[command(verbatim_doc_comment)]
     Dump {
         /// A node's directory, a file of `export`, or the directory or URL of backups
@@ -512,7 +513,8 @@ pub(crate) enum LogVerb {
     /// Print the commands in one slot of a stopped replica's log, as JSON
     ///
     /// Use it when a replica stops with "the state machine failed in slot N". Commands of another
-    /// codec than CBOR are shown as bytes. The directory is not modified.
+    /// codec than CBOR are shown as bytes. The directory is not modified, except that a storage
+    /// adapter is opened as for a start, which it records.
     #[command(verbatim_doc_comment)]
     Show(crate::slot::Target),
 }

@@ -1,8 +1,6 @@
 //! `restore`: creates the first node of a new cluster from a backup.
 
-use std::error::Error;
 use std::fs;
-use std::path::Path;
 use std::time::SystemTime;
 
 use paxos::Settings;
@@ -11,8 +9,9 @@ use paxos::operations::backup_store::BackupOptions;
 use paxos::service::{RestoreOrder, RestoreSource};
 use paxos::types::cluster::{ClusterId, GroupId};
 
+use crate::backups::failed;
 use crate::outcome::{Failure, print_line};
-use crate::progress;
+use crate::{program, progress};
 
 pub(crate) fn run(
     backup: &str,
@@ -24,8 +23,8 @@ pub(crate) fn run(
         return Err(Failure::Usage(format!("--before needs a URL or a directory, not {backup}")));
     }
 
-    let restored = progress::run(|progress| restore(backup, dir, address, before, progress));
-    let (cluster, source) = restored.map_err(|error| Failure::Failed(error.to_string()))?;
+    let (cluster, source) =
+        progress::run(|progress| restore(backup, dir, address, before, progress))?;
 
     print_outcome(dir, cluster, &source);
     print_line(
@@ -41,18 +40,19 @@ fn restore(
     address: &str,
     before: Option<SystemTime>,
     progress: &Progress,
-) -> Result<(ClusterId, RestoreSource), Box<dyn Error>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+) -> Result<(ClusterId, RestoreSource), Failure> {
     // A mistyped argument or setting must not leave an order behind.
     let options = if RestoreSource::is_destination(backup) {
-        Settings::backup_from_env()?
+        Settings::backup_from_env().map_err(failed)?
     } else {
-        fs::metadata(backup).map_err(|error| format!("cannot open {backup}: {error}"))?;
+        fs::metadata(backup).map_err(|error| failed(format!("cannot open {backup}: {error}")))?;
         BackupOptions::default()
     };
+    let settings = program::node_settings(dir, options)?;
 
-    let order = RestoreOrder::record(Path::new(dir), address)?;
-    Ok(runtime.block_on(order.restore_from(backup, &options, before, progress))?)
+    let order = RestoreOrder::record_with(&settings, address).map_err(failed)?;
+    program::block_on(order.restore_from(backup, &settings.backup, before, progress))
+        .map_err(failed)
 }
 
 fn print_outcome(dir: &str, cluster: ClusterId, source: &RestoreSource) {

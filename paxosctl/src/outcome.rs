@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 
 /// The reason for a nonzero exit code.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// The request was refused or failed.
     Failed(String),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
 use crate::outcome::{Failure, print_error, print_line};
-use crate::progress;
+use crate::{adapter, progress};
 
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct Arguments {
@@ -53,16 +53,22 @@ pub(crate) fn failed(error: &RecoveryError) -> Failure {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let target = &arguments.target;
-    directory::check_no_adapter(&target.dir).map_err(|error| Failure::Failed(error.to_string()))?;
-    let dir = directory::data(&target.dir);
-    let method = RecoveryMethod::choose(&dir, arguments.others.len(), arguments.yes);
+    let has_adapter = adapter::holds_log(&target.dir);
+    let method = if has_adapter {
+        RecoveryMethod::Survivors
+    } else {
+        directory::check_no_adapter(&target.dir).map_err(crate::backups::failed)?;
+        let dir = directory::data(&target.dir);
+        RecoveryMethod::choose(&dir, arguments.others.len(), arguments.yes)
+            .map_err(|error| failed(&error))?
+    };
 
-    let recovery = match method.map_err(|error| failed(&error))? {
+    let recovery = match method {
         RecoveryMethod::Resumed(recovery) => recovery,
         RecoveryMethod::OneLog(survey) => recover_log(*survey, arguments)?,
         RecoveryMethod::Survivors => crate::survivors::recover(arguments)?,
     };
-    print_recovery(&recovery, target.json);
+    print_recovery(&recovery, has_adapter, target.json);
     Ok(())
 }
 
@@ -120,7 +126,7 @@ fn survey_json(survey: &Survey) -> Value {
     })
 }
 
-fn print_recovery(recovery: &Recovery, json: bool) {
+fn print_recovery(recovery: &Recovery, has_adapter: bool, json: bool) {
     let dir = recovery.dir.display().to_string();
     let cluster = recovery.cluster.to_string();
     let kept = recovery.kept.as_ref().map(|kept| kept.display().to_string());
@@ -145,7 +151,7 @@ fn print_recovery(recovery: &Recovery, json: bool) {
         ));
     }
 
-    if recovery.dir.ends_with("replica/data") {
+    if has_adapter || recovery.dir.ends_with("replica/data") {
         print_line(
             "next, start this node as usual; the others join it with empty directories. Keep their \
              old ones, which may hold writes that this node lacks",

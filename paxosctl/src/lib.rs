@@ -1,10 +1,11 @@
-//! `paxosctl`: inspects and administers nodes over their admin sockets, or from other machines.
-//!
-//! To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
-//! module. Every error is reported as one line on standard error.
+//! The verbs of `paxosctl`, for a program with a carrier or a storage adapter of its own: see [`run`].
+
+// To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
+// module. Every error is reported as one line on standard error.
 
 #![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
+mod adapter;
 mod alarm;
 mod allow_copy;
 mod args;
@@ -28,6 +29,7 @@ mod members;
 mod metrics;
 mod nodes;
 mod outcome;
+mod program;
 mod progress;
 mod raise;
 mod recover;
@@ -48,16 +50,43 @@ mod try_migrations;
 mod verbs;
 mod watch;
 
+use std::error::Error;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
+use paxos::Settings;
 use paxos::operations::admin::Request;
 
 use crate::cli::Invocation;
 use crate::outcome::{Failure, print_error, print_line};
 use crate::verbs::{LogVerb, Verb};
 
-fn main() -> ExitCode {
-    match run() {
+/// Runs one command of `paxosctl`, and returns its exit code. `arguments` begin with the verb.
+///
+/// ```no_run
+/// fn with_adapters(settings: paxos::Settings) -> paxos::Settings {
+///     // As on your nodes: `settings.message_carrier(..).storage_adapter(..)`.
+///     settings
+/// }
+///
+/// fn main() -> std::process::ExitCode {
+///     let arguments = std::env::args_os().skip(1);
+///     paxosctl::run(arguments, async |settings| Ok(with_adapters(settings)))
+/// }
+/// ```
+///
+/// `adapt` gets the settings of the environment, and may change or replace them. It is called at most
+/// once, and not for a request to an admin socket. For a verb that contacts no node, an invalid
+/// environment gives the defaults, and the directory on the command line always stands for `dir`.
+///
+/// This blocks its thread and prints. It starts a tokio runtime for `adapt` and the adapters, which
+/// stays until the process exits. The caller may be in another runtime, or in none.
+pub fn run(
+    arguments: impl IntoIterator<Item = impl Into<OsString>>,
+    adapt: impl AsyncFnOnce(Settings) -> Result<Settings, Box<dyn Error>> + Send + 'static,
+) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    match program::run(adapt, move || run_command(arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             print_error(failure.text());
@@ -66,8 +95,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run() -> Result<(), Failure> {
-    let verb = match cli::parse(std::env::args_os().skip(1)).map_err(Failure::Usage)? {
+fn run_command(arguments: Vec<OsString>) -> Result<(), Failure> {
+    let verb = match cli::parse(arguments).map_err(Failure::Usage)? {
         Invocation::Run(verb) => verb,
         Invocation::Print(text) => {
             print_line(text.trim_end());

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use paxos::Settings;
 use paxos::operations::backup::Backup;
 use paxos::operations::backup_store::{ArchiveError, BackupOptions, Destination, StoredBackup};
 use serde_json::json;
 
 use crate::outcome::{Failure, print_error, print_line};
+use crate::program;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -109,7 +109,7 @@ async fn read_all(backup: &StoredBackup) -> Result<(), ArchiveError> {
 }
 
 pub(crate) fn configured(url: Option<String>) -> Result<(String, BackupOptions), Failure> {
-    let options = Settings::backup_from_env().map_err(failed)?;
+    let options = program::backup_options()?;
     let url = url.or_else(|| options.url.clone());
     let url =
         url.ok_or_else(|| Failure::Usage("give a URL, or set PAXOS_BACKUP_URL".to_owned()))?;
@@ -117,8 +117,7 @@ pub(crate) fn configured(url: Option<String>) -> Result<(String, BackupOptions),
 }
 
 fn block_on<T>(work: impl Future<Output = Result<T, ArchiveError>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(failed)?;
-    runtime.block_on(work).map_err(failed)
+    program::block_on(work).map_err(failed)
 }
 
 pub(crate) fn failed(error: impl Display) -> Failure {

@@ -11,6 +11,7 @@ use paxos::operations::backup::{self, BackupError};
 use paxos::storage::report::directory;
 use serde_json::json;
 
+use crate::adapter;
 use crate::args::{OneNode, in_group};
 use crate::ask;
 use crate::nodes;
@@ -57,21 +58,25 @@ fn to_file(target: &OneNode, file: &str, as_is: bool) -> Result<ExportReport, Fa
     let Err(Failure::NoAnswer(why)) = exported else { return exported };
 
     // The replica is probably stopped. If it is not, it still holds the directory's lock.
-    directory::check_no_adapter(node)
-        .map_err(|error| Failure::NoAnswer(format!("{why}; {error}")))?;
-    let dir = directory::data(node);
+    let in_adapter = adapter::open(node)
+        .map_err(|failure| Failure::NoAnswer(format!("{why}; {}", failure.text())))?;
+    let dir = adapter::log_directory(node);
     let Some(export) = OfflineExport::select(&dir, target.group) else {
         return Err(Failure::NoAnswer(format!(
             "name one of the application's groups with --group to export a stopped host: {why}"
         )));
     };
-    if !directory::is_data(node) {
+    if in_adapter.is_none() && !directory::is_data(node) {
         return Err(Failure::NoAnswer(why));
     }
 
     let began = Instant::now();
     let path = Path::new(file);
-    let written = if as_is { export.write_as_is(path) } else { export.write(path) };
+    let written = match in_adapter {
+        Some(mut log) => export.write_from(&mut *log, as_is, path),
+        None if as_is => export.write_as_is(path),
+        None => export.write(path),
+    };
     match written {
         Ok(info) => Ok(ExportReport::of(file, &info, began.elapsed())),
         Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {

@@ -1,8 +1,9 @@
-//! `recover` for several survivors or several groups.
+//! `recover` for several survivors, several groups or a storage adapter.
 
 use std::path::PathBuf;
 
 use paxos::operations::backup::Recovery;
+use paxos::operations::backup_store::BackupOptions;
 use paxos::service::{SurvivingGroup, Survivors};
 use paxos::storage::report::directory;
 use paxos::types::cluster::ReplicaId;
@@ -10,14 +11,18 @@ use serde_json::{Value, json};
 
 use crate::args::YES;
 use crate::outcome::{Failure, print_error, print_line};
-use crate::progress;
 use crate::recover::{Arguments, failed, options};
 use crate::recover_groups::{LOSSES, numbers};
+use crate::{program, progress};
 
 pub(crate) fn recover(arguments: &Arguments) -> Result<Recovery, Failure> {
     let dir = node_directory(&arguments.target.dir);
     let others: Vec<_> = arguments.others.iter().map(|other| node_directory(other)).collect();
-    let survivors = progress::run(|progress| Survivors::inspect(&dir, &others, progress));
+    let settings = program::node_settings(dir, BackupOptions::default())?;
+    // Not tokio's `block_on`: inside that, an adapter that blocks on its own async client would panic.
+    let survivors = progress::run(|progress| {
+        pollster::block_on(Survivors::inspect_with(&settings, &others, progress))
+    });
     let survivors = survivors.map_err(|error| failed(&error))?;
 
     if !arguments.target.json {

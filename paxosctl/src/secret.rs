@@ -1,9 +1,10 @@
 //! `secret`: prints a new secret, or the client secret of an existing one.
 
+use paxos::Secret;
 use paxos::settings::Credentials;
-use paxos::{Secret, Settings};
 
 use crate::outcome::{Failure, try_print_line};
+use crate::program;
 
 pub(crate) fn run(is_for_clients: bool) -> Result<(), Failure> {
     let text =
@@ -13,7 +14,7 @@ pub(crate) fn run(is_for_clients: bool) -> Result<(), Failure> {
 }
 
 fn configured() -> Result<Secret, Failure> {
-    let settings = Settings::from_env().map_err(|error| Failure::Failed(error.to_string()))?;
+    let settings = program::settings().map_err(|why| Failure::Failed(why.text().to_owned()))?;
     let Some(Credentials::Secret(secret)) = settings.credentials else {
         let why = "--client needs the cluster's secret in PAXOS_SECRET or PAXOS_SECRET_FILE";
         return Err(Failure::Usage(why.to_owned()));

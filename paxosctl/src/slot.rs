@@ -10,8 +10,8 @@ use paxos::types::cluster::{GroupId, Slot};
 use paxos::types::error::StorageError;
 use serde_json::{Value as Json, json};
 
-use crate::args;
 use crate::outcome::{Failure, print_line};
+use crate::{adapter, args};
 
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct Target {
@@ -34,13 +34,17 @@ pub(crate) struct Target {
 pub(crate) fn run(target: &Target) -> Result<(), Failure> {
     let Target { slot, dir, .. } = target;
     let failed = |error: StorageError| Failure::Failed(error.to_string());
-    let record = paxos::operations::admin::node_record(&directory::data(dir));
+    let record = paxos::operations::admin::node_record(&adapter::log_directory(dir));
     if target.group.is_none() && record["is_host"] == true {
         return Err(Failure::Usage(format!(
             "{dir} belongs to a host; select a group with --group"
         )));
     }
-    let mut inspection = Inspection::open(directory::data(dir)).map_err(failed)?;
+    let in_adapter = if directory::is_data(dir) { None } else { adapter::open(dir)? };
+    let mut inspection = match in_adapter {
+        Some(log) => log,
+        None => Box::new(Inspection::open(directory::data(dir)).map_err(failed)?),
+    };
     let group = target.group.unwrap_or(inspection.format().group);
     if !inspection.turn_to(group) {
         return Err(Failure::Failed(format!("{dir} has no replica of {group}; try another host")));

@@ -1,33 +1,17 @@
 //! Reaches nodes on other machines, with the peers and credentials that the environment gives a node.
 
-use std::sync::{OnceLock, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use paxos::Settings;
 use paxos::operations::admin::{Answer, Request};
-use paxos::service::{OperationError, RemoteAdmin};
-use tokio::runtime::{Builder, Runtime};
+use paxos::service::OperationError;
 
 use crate::ask::{self, RequestError, Sender};
 use crate::outcome::Failure;
+use crate::program;
 
 /// How long the other peers get to answer after one has that knows no leader.
 const LEADERLESS_GRACE: Duration = Duration::from_millis(300);
-
-struct Client {
-    admin: RemoteAdmin,
-    runtime: Runtime,
-}
-
-fn connect() -> Result<Client, String> {
-    let settings = Settings::from_env().map_err(|error| error.to_string())?;
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start a thread: {error}"))?;
-
-    let admin = runtime.block_on(RemoteAdmin::new(settings));
-    let admin = admin.map_err(|error| format!("an address needs a node's credentials: {error}"))?;
-    Ok(Client { admin, runtime })
-}
 
 /// Sends `request` and forwards each answer, until the last one or until either end closes.
 pub(crate) fn exchange(
@@ -35,12 +19,10 @@ pub(crate) fn exchange(
     request: &Request,
     sender: &Sender,
 ) -> Result<(), RequestError> {
-    static CLIENT: OnceLock<Result<Client, String>> = OnceLock::new();
-    let client = CLIENT.get_or_init(connect).as_ref();
-    let Client { admin, runtime } =
-        client.map_err(|reason| RequestError::Refused(reason.clone()))?;
+    let admin =
+        program::admin().map_err(|failure| RequestError::Refused(failure.text().to_owned()))?;
 
-    runtime.block_on(async {
+    program::block_on(async {
         let mut answers =
             admin.send(address, request).await.map_err(|error| failure(address, &error))?;
         let broke =
@@ -65,7 +47,7 @@ fn failure(address: &str, error: &OperationError) -> RequestError {
 
 /// Returns the address of the first peer that answers, preferring one that knows a leader.
 pub(crate) fn any_peer(timeout: Duration) -> Result<String, Failure> {
-    let peers = Settings::from_env().map_err(|error| Failure::Usage(error.to_string()))?.peers;
+    let peers = program::settings()?.peers;
     if peers.is_empty() {
         return Err(Failure::Usage(crate::nodes::NONE_GIVEN.to_owned()));
     }
@@ -76,7 +58,7 @@ fn first_to_answer(peers: Vec<String>, timeout: Duration) -> Result<String, Fail
     let (sender, outcomes) = mpsc::channel();
     for peer in peers {
         let sender = sender.clone();
-        std::thread::spawn(move || {
+        program::spawn(move || {
             let answer = ask::one(peer.as_ref(), Request::Status, timeout);
             // Another peer may have been chosen already.
             let _sent = sender.send((peer, answer));

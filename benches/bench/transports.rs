@@ -29,7 +29,7 @@ pub(crate) enum Transport {
     Grpc,
     /// Mutual TLS inside WebSocket connections; needs --app
     Websocket,
-    /// QUIC inside a carrier of messages, which is a channel in this process; needs --app
+    /// A carrier of messages over a channel in this process; needs --app
     Messages,
 }
 

@@ -19,6 +19,8 @@ use crate::error::QuicError;
 
 /// How long the lookups of the peers may delay the choice of a listen address.
 const PEERS_PATIENCE: Duration = Duration::from_secs(1);
+/// The first 64 bits of `100::/64`.
+const MADE_UP_PREFIX: u128 = 0x0100 << 48;
 
 /// The addresses of each member.
 pub(crate) type Addresses = BTreeMap<ReplicaId, Vec<String>>;
@@ -170,6 +172,16 @@ fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     }
     socket.bind(&address.into())?;
     Ok(socket.into())
+}
+
+/// Returns an address for quinn that stands for something on a carrier of messages. No packet is
+/// routed to or from its prefix (RFC 6666), so no UDP peer has it.
+pub(crate) fn made_up(number: u64, port: u16) -> SocketAddr {
+    (Ipv6Addr::from_bits(MADE_UP_PREFIX << 64 | u128::from(number)), port).into()
+}
+
+pub(crate) fn is_made_up(address: SocketAddr) -> bool {
+    matches!(address.ip(), IpAddr::V6(ip) if ip.to_bits() >> 64 == MADE_UP_PREFIX)
 }
 
 /// Undoes the mapping of IPv4 addresses into IPv6 that a dual-stack socket applies.

@@ -41,6 +41,14 @@ impl Sockets {
         Arc::clone(&self.0) as _
     }
 
+    /// Returns a wrapper for a socket that the runtime has not opened, and closes that too.
+    pub(crate) fn adopt(
+        &self,
+        socket: Arc<dyn AsyncUdpSocket>,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        self.0.track(socket)
+    }
+
     /// Leaves the sockets open until quinn drops them.
     pub(crate) fn keep_open(self) {
         self.0.sockets.lock().clear();
@@ -61,6 +69,18 @@ struct Tracking {
     sockets: Mutex<Vec<Arc<Socket>>>,
 }
 
+impl Tracking {
+    fn track(&self, inner: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let socket = Arc::new(Socket {
+            address: inner.local_addr()?,
+            inner: RwLock::new(Some(inner)),
+            pollers: Mutex::default(),
+        });
+        self.sockets.lock().push(Arc::clone(&socket));
+        Ok(socket)
+    }
+}
+
 impl Runtime for Tracking {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         self.inner.new_timer(at)
@@ -71,14 +91,7 @@ impl Runtime for Tracking {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let inner = self.inner.wrap_udp_socket(socket)?;
-        let socket = Arc::new(Socket {
-            address: inner.local_addr()?,
-            inner: RwLock::new(Some(inner)),
-            pollers: Mutex::default(),
-        });
-        self.sockets.lock().push(Arc::clone(&socket));
-        Ok(socket)
+        self.track(self.inner.wrap_udp_socket(socket)?)
     }
 
     fn now(&self) -> Instant {

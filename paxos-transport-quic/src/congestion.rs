@@ -14,7 +14,7 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quinn::congestion::{Controller, ControllerFactory, Cubic};
+use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
 /// The bytes that may be in flight whatever the delivery rate, as after a pause.
@@ -27,8 +27,12 @@ pub(crate) struct ShortQueues;
 
 impl ControllerFactory for ShortQueues {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        // Quinn's first window is ten packets of 1,200 bytes, whatever their size. A carrier's
+        // larger packet would not fit into it, and the connection would never send anything.
+        let mut config = CubicConfig::default();
+        config.initial_window(10 * u64::from(mtu));
         Box::new(LimitedCubic {
-            cubic: Cubic::new(Arc::default(), now, mtu),
+            cubic: Cubic::new(Arc::new(config), now, mtu),
             delivered: Delivered::new(now),
         })
     }

@@ -15,6 +15,7 @@ use paxos_core::pacing::Throttle;
 use quinn::{ClientConfig, Endpoint};
 use tokio::time::timeout;
 
+use crate::bind::is_made_up;
 use crate::certificate::SERVER_NAME;
 use crate::close::Close;
 use crate::endpoint::{self, Purpose};
@@ -221,8 +222,13 @@ pub(crate) async fn connect_to(
         .connect_with(config, remote, SERVER_NAME)
         .map_err(|error| Close::lost(error.to_string()))?;
     let mut connecting = core::pin::pin!(timeout(limits.handshake_timeout, connecting));
-    let silence =
-        || Close::lost("no answer: is it running, and is UDP open between here and there?");
+    let silence = || {
+        Close::lost(if is_made_up(remote) {
+            "no answer over the carrier: is it running, and do messages pass in both directions?"
+        } else {
+            "no answer: is it running, and is UDP open between here and there?"
+        })
+    };
     tokio::select! {
         connected = &mut connecting => Ok(connected.map_err(|_| silence())??),
         // The error may be transient, so retransmissions get a chance before it counts.

@@ -90,6 +90,11 @@ impl Dialer<'_> {
                 let unresolved = || Close::lost("its name resolves to nothing");
                 dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))
             }
+            Route::Messages(messages, address, limits) => {
+                let Shared { identity, roster, .. } = self.shared;
+                let config = dial::quic_config(identity, roster, &limits, self.peer, self.purpose)?;
+                messages.connect(address, config, &limits, self.purpose).await.map(Connection::Quic)
+            }
             // The peer opens reverse sockets only while the main connection exists.
             Route::Stream(Target::Reverse(..)) if self.purpose == Purpose::Main => {
                 Err(Close::lost(

@@ -16,6 +16,7 @@ use quinn::{
 };
 use socket2::SockRef;
 
+use crate::bind::is_made_up;
 use crate::congestion::ShortQueues;
 use crate::error::QuicError;
 use crate::limits::Limits;
@@ -60,7 +61,9 @@ pub(crate) fn endpoint_config() -> EndpointConfig {
 /// Picks the endpoint to dial `remote` from: the one at the system's preferred source address, else
 /// one of the same family, else a dual-stack one.
 pub(crate) fn choose(endpoints: &[Endpoint], remote: SocketAddr) -> Option<&Endpoint> {
-    let local = |endpoint: &Endpoint| endpoint.local_addr().ok();
+    let local = |endpoint: &Endpoint| {
+        endpoint.local_addr().ok().filter(|at| is_made_up(*at) == is_made_up(remote))
+    };
     let of_family =
         |endpoint: &&Endpoint| local(endpoint).is_some_and(|at| at.is_ipv4() == remote.is_ipv4());
     let several = endpoints.iter().filter(of_family).count() > 1;
@@ -97,6 +100,11 @@ pub(crate) enum Purpose {
 
 /// Returns the QUIC parameters for a connection.
 pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<TransportConfig> {
+    Arc::new(parameters(limits, purpose))
+}
+
+/// Returns them in a form that can still be changed.
+pub(crate) fn parameters(limits: &Limits, purpose: Purpose) -> TransportConfig {
     let mut ack = AckFrequencyConfig::default();
     ack.max_ack_delay(Some(limits.ack_delay_max)).ack_eliciting_threshold(VarInt::from_u32(2));
     let mut discovery = MtuDiscoveryConfig::default();
@@ -140,7 +148,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
             .receive_window(VarInt::from_u32(window))
             .send_window(u64::from(window));
     }
-    Arc::new(config)
+    config
 }
 
 /// Returns the configuration for incoming connections.

@@ -13,7 +13,7 @@
 //!
 //! A [`ControlEndpoint`] opens streams on the replicas' port between processes that share a secret
 //! or an authority, so that a host can found or join a cluster without exchanging pins by hand.
-//! It runs over QUIC, TCP or a [`StreamCarrier`] of your own.
+//! It runs over QUIC, TCP, or a [`StreamCarrier`] or a [`MessageCarrier`] of your own.
 //!
 //! Frames are opaque to this crate. The wire formats are in docs/formats/quic.md and
 //! docs/formats/tcp.md.
@@ -66,6 +66,7 @@ mod lanes;
 mod limits;
 mod listen;
 mod listener;
+mod messages;
 mod moving;
 mod names;
 mod options;
@@ -107,8 +108,10 @@ pub use error::{CryptoError, IdentityError, QuicError, RosterError};
 pub use identity::Identity;
 pub use limits::Limits;
 pub use listener::{ListenOptions, ListenerHandle, QuicListener};
+pub use messages::{ChannelCarrier, ChannelEndpoint, MessageCarrier, MessageInbox};
 pub use options::QuicOptions;
 pub use paths::LinkPath;
+pub use resolve::Resolver;
 pub use stream_carrier::{CustomCarrier, StreamCarrier};
 pub use sync_stream::SyncStream;
 pub use transport::{LinkStatus, QuicHandle, QuicTransport};

@@ -7,6 +7,7 @@ use core::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::bind::is_made_up;
 use crate::carrier::Carrier;
 use crate::connection::Connection;
 use crate::tcp::NO_ADDRESS;
@@ -19,7 +20,7 @@ pub enum LinkPath {
     Quic,
     /// TCP, with or without TLS.
     Tcp,
-    /// The streams of a [`crate::StreamCarrier`].
+    /// A [`crate::StreamCarrier`] or a [`crate::MessageCarrier`].
     Carrier,
 }
 
@@ -57,6 +58,7 @@ impl Paths {
 
     pub(crate) fn of_connection(&self, connection: &Connection) -> LinkPath {
         match connection {
+            Connection::Quic(quic) if is_made_up(quic.remote_address()) => LinkPath::Carrier,
             Connection::Quic(_) => LinkPath::Quic,
             Connection::Tcp(connection) => self.of_socket(connection.remote_address()),
         }

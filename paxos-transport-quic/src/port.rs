@@ -1,7 +1,8 @@
 //! The carriers of a control endpoint, which a transport on that endpoint shares.
 //!
 //! A port accepts TCP or custom sockets and dispatches them by ALPN, and it chooses the routes over
-//! which an address is dialled.
+//! which an address is dialled. A carrier of messages takes the place of TCP in the configuration,
+//! as one of streams does, but its connections are QUIC's.
 //!
 //! # Invariants
 //!
@@ -17,6 +18,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
+use quinn::Endpoint;
 use rustls::ServerConfig;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -24,13 +26,16 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use crate::carrier::Carrier;
+use crate::closable::Sockets;
 use crate::close::Close;
 use crate::dialler::Dialler;
 use crate::error::QuicError;
 use crate::handshakes::Handshakes;
 use crate::limits::Limits;
+use crate::messages::Messages;
 use crate::paths::{LinkPath, Paths};
 use crate::resolve::Resolver;
+use crate::send_errors::SendErrors;
 use crate::stream_carrier::{BoxFuture, CustomCarrier, Socket};
 use crate::tcp::{self, NO_ADDRESS, ReverseSockets, Target};
 use crate::wire::Code;
@@ -44,6 +49,8 @@ pub(crate) struct Port {
     carriers: Vec<Carrier>,
     /// Takes the place of TCP.
     custom: Option<CustomCarrier>,
+    /// The endpoint on `custom`, if that carries messages.
+    messages: Option<Messages>,
     /// Whether a member dials TCP where the custom carrier fails and allows it.
     has_custom_fallback: bool,
     limits: Limits,
@@ -85,6 +92,8 @@ impl Incoming {
 pub(crate) enum Route<'a> {
     /// QUIC, at any of the name's IP addresses, with the limits for that connection.
     Quic(Vec<SocketAddr>, Box<Limits>),
+    /// QUIC inside a carrier's messages to the address, with the limits for that connection.
+    Messages(&'a Messages, &'a str, Box<Limits>),
     Stream(Target<'a>),
 }
 
@@ -92,6 +101,7 @@ impl Route<'_> {
     fn path(&self, paths: &Paths) -> LinkPath {
         match self {
             Self::Quic(..) => LinkPath::Quic,
+            Self::Messages(..) => LinkPath::Carrier,
             Self::Stream(target) => paths.of_socket(target.remote()),
         }
     }
@@ -110,13 +120,13 @@ impl Port {
         custom: Option<CustomCarrier>,
         limits: Limits,
     ) -> Self {
-        // The carrier of a simulated process stands for TCP.
-        let is_custom = custom.is_some() && !paxos_env::is_simulated();
+        let is_custom = custom.as_ref().is_some_and(|custom| !custom.stands_for_tcp());
         let streams = if is_custom { LinkPath::Carrier } else { LinkPath::Tcp };
         Self {
             paths: Paths::new(&carriers, spare, streams),
             carriers,
             custom,
+            messages: None,
             has_custom_fallback: false,
             // A connection has at most two sockets.
             handshakes: Handshakes::new(limits.handshakes_max.saturating_mul(2)),
@@ -135,8 +145,47 @@ impl Port {
     /// Lets a custom carrier fall back to TCP, if `listen` shows that its addresses are those of an
     /// IP network.
     pub(crate) fn with_fallback_for(mut self, listen: &str) -> Self {
-        self.has_custom_fallback = !self.streams_use_ip() && listen.parse::<SocketAddr>().is_ok();
+        self.has_custom_fallback = self.custom.is_some()
+            && !paxos_env::is_simulated()
+            && listen.parse::<SocketAddr>().is_ok();
         self
+    }
+
+    /// Opens the custom carrier if it carries messages, and returns its endpoint. `listen` is `None`
+    /// for a port that only dials.
+    pub(crate) fn open_messages(
+        &mut self,
+        listen: Option<&str>,
+        sockets: &Sockets,
+        errors: &SendErrors,
+    ) -> Result<Option<Endpoint>, QuicError> {
+        let Some(carrier) = self.custom.as_ref().and_then(CustomCarrier::messages) else {
+            return Ok(None);
+        };
+        let listen = listen.filter(|_| self.has(Carrier::Tcp));
+        let messages = Messages::open(carrier, listen, &self.limits, sockets, errors)?;
+        Ok(Some(self.messages.insert(messages).endpoint.clone()))
+    }
+
+    /// Returns `server` as one of the port's QUIC endpoints needs it.
+    pub(crate) fn adapt(
+        &self,
+        endpoint: &Endpoint,
+        mut server: quinn::ServerConfig,
+    ) -> quinn::ServerConfig {
+        if let Some(messages) = &self.messages {
+            messages.adapt(endpoint, &mut server);
+        }
+        server
+    }
+
+    /// Implements [`crate::ControlEndpoint::carrier_fault`].
+    pub(crate) fn carrier_fault(&self, address: &str) -> Option<String> {
+        self.messages.as_ref()?.fault(self.custom.as_ref()?.spell(address))
+    }
+
+    pub(crate) fn carries_messages(&self) -> bool {
+        self.messages.is_some()
     }
 
     /// Returns whether it may dial a kind of socket that it does not listen on.
@@ -159,7 +208,7 @@ impl Port {
 
     /// The carrier of a simulated process stands for TCP, so it is given IP addresses too.
     pub(crate) fn streams_use_ip(&self) -> bool {
-        self.custom.is_none() || paxos_env::is_simulated()
+        self.custom.as_ref().is_none_or(CustomCarrier::stands_for_tcp)
     }
 
     pub(crate) fn tcp_address(&self) -> Option<SocketAddr> {
@@ -177,6 +226,10 @@ impl Port {
         address: &str,
         ip_address: &str,
     ) -> Result<(), QuicError> {
+        if self.carries_messages() {
+            return Ok(());
+        }
+
         if let Some(custom) = &self.custom {
             let serve = |address: &str| {
                 let port = Arc::clone(self);
@@ -341,7 +394,7 @@ impl Port {
         let is_fallback = !self.has(Carrier::Tcp);
         let mut attempts = Vec::new();
         for route in routes {
-            let is_quic = matches!(route, Route::Quic(..));
+            let is_quic = matches!(route, Route::Quic(..) | Route::Messages(..));
             let attempt = attempt(route);
             attempts.push(async move {
                 match attempt.await {
@@ -400,7 +453,11 @@ impl Port {
     /// Returns the routes over the configured carriers, followed by those that reach a node with the
     /// other carrier.
     fn routes<'a>(&'a self, address: &'a str, remotes: Vec<SocketAddr>) -> Vec<Route<'a>> {
+        let limits = || Box::new(self.dialler.limits_for(address, &self.limits));
         let mut routes = match &self.custom {
+            Some(custom) if let Some(messages) = &self.messages => {
+                vec![Route::Messages(messages, custom.spell(address), limits())]
+            }
             Some(custom) if self.streams_use_ip() => remotes
                 .iter()
                 .map(|remote| Route::Stream(Target::Simulated(custom, *remote)))
@@ -409,9 +466,8 @@ impl Port {
             None => remotes.iter().map(|remote| Route::Stream(Target::Tcp(*remote))).collect(),
         };
         if self.has(Carrier::Quic) {
-            let limits = self.dialler.limits_for(address, &self.limits);
             let place = if self.carriers[0] == Carrier::Quic { 0 } else { routes.len() };
-            routes.insert(place, Route::Quic(remotes, Box::new(limits)));
+            routes.insert(place, Route::Quic(remotes, limits()));
         }
 
         let member = self.reverse.member_at(address, self.limits.handshake_timeout);

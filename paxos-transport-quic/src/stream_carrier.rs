@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::messages::{ErasedMessageCarrier, MessageCarrier};
+
 /// The delay after a failed accept, for example for lack of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -58,17 +60,51 @@ pub trait StreamCarrier: Send + Sync + 'static {
     }
 }
 
-/// A [`StreamCarrier`] of any type. Cheap to clone.
+/// A [`StreamCarrier`] or a [`MessageCarrier`] of any type. Cheap to clone.
 #[doc(hidden)]
 pub struct CustomCarrier {
-    carrier: AssertUnwindSafe<Arc<dyn ErasedCarrier>>,
+    carrier: AssertUnwindSafe<Kind>,
     written: Arc<[String]>,
+}
+
+#[derive(Clone)]
+enum Kind {
+    Streams(Arc<dyn ErasedCarrier>),
+    Messages(Arc<dyn ErasedMessageCarrier>),
 }
 
 impl CustomCarrier {
     /// Wraps `carrier`.
     pub fn new(carrier: impl StreamCarrier) -> Self {
-        Self { carrier: AssertUnwindSafe(Arc::new(carrier)), written: Arc::default() }
+        Self::of_kind(Kind::Streams(Arc::new(carrier)))
+    }
+
+    /// Wraps a carrier of messages.
+    pub fn of_messages(carrier: impl MessageCarrier) -> Self {
+        Self::of_kind(Kind::Messages(Arc::new(carrier)))
+    }
+
+    fn of_kind(kind: Kind) -> Self {
+        Self { carrier: AssertUnwindSafe(kind), written: Arc::default() }
+    }
+
+    pub(crate) fn messages(&self) -> Option<Arc<dyn ErasedMessageCarrier>> {
+        match &*self.carrier {
+            Kind::Streams(_) => None,
+            Kind::Messages(carrier) => Some(Arc::clone(carrier)),
+        }
+    }
+
+    fn streams(&self) -> io::Result<&Arc<dyn ErasedCarrier>> {
+        match &*self.carrier {
+            Kind::Streams(carrier) => Ok(carrier),
+            Kind::Messages(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// Returns whether it has the streams of a simulated process, which stand for TCP.
+    pub(crate) fn stands_for_tcp(&self) -> bool {
+        paxos_env::is_simulated() && matches!(*self.carrier, Kind::Streams(_))
     }
 
     /// Gives the carrier these addresses as they are `written`, even if a caller has them in another
@@ -79,7 +115,7 @@ impl CustomCarrier {
         Self { written: written.into(), ..self }
     }
 
-    fn spell<'a>(&'a self, address: &'a str) -> &'a str {
+    pub(crate) fn spell<'a>(&'a self, address: &'a str) -> &'a str {
         let mut written = self.written.iter();
         written
             .find(|written| written.eq_ignore_ascii_case(address))
@@ -92,22 +128,25 @@ impl CustomCarrier {
         address: &str,
         deliver: Deliver,
     ) -> io::Result<BoxFuture<'static, ()>> {
-        Arc::clone(&self.carrier).serve(address, deliver)
+        Arc::clone(self.streams()?).serve(address, deliver)
     }
 
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Socket> {
-        self.carrier.open(self.spell(address)).await
+        self.streams()?.open(self.spell(address)).await
     }
 
     pub(crate) fn allows_tcp_fallback(&self, address: &str) -> bool {
-        self.carrier.may_fall_back(self.spell(address))
+        match &*self.carrier {
+            Kind::Streams(carrier) => carrier.may_fall_back(self.spell(address)),
+            Kind::Messages(carrier) => carrier.may_fall_back(self.spell(address)),
+        }
     }
 }
 
 impl Clone for CustomCarrier {
     fn clone(&self) -> Self {
         Self {
-            carrier: AssertUnwindSafe(Arc::clone(&self.carrier)),
+            carrier: AssertUnwindSafe(self.carrier.0.clone()),
             written: Arc::clone(&self.written),
         }
     }

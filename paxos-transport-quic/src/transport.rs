@@ -228,7 +228,10 @@ impl Transport for QuicTransport {
         // Accept only now that the peers are registered.
         let control = self.control.as_ref().map(ControlEndpoint::stop_accepting);
         for endpoint in &self.shared.endpoints {
-            endpoint.set_server_config(Some(server.clone()));
+            endpoint.set_server_config(Some(match &self.shared.port {
+                Some(port) => port.adapt(endpoint, server.clone()),
+                None => server.clone(),
+            }));
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
             self.tasks.push(self.shared.runtime.spawn(accepting));
         }

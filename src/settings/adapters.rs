@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use paxos_core::port::{Format, Storage, StorageError, Transport};
-use paxos_transport_quic::{Carrier, CustomCarrier, Identity, StreamCarrier};
+use paxos_transport_quic::{Carrier, CustomCarrier, Identity, MessageCarrier, StreamCarrier};
 
 use super::Settings;
 
@@ -62,6 +62,22 @@ impl Settings {
         self
     }
 
+    /// Carries all traffic in messages of your own, such as unary calls, with the library's TLS,
+    /// founding, joining and remote clients.
+    ///
+    /// It works as [`Settings::carrier`] does, and the later of the two calls wins.
+    ///
+    /// ```
+    /// let channel = paxos::quic::ChannelCarrier::default();
+    /// let settings = paxos::Settings::default().listen("node:1").message_carrier(channel.clone());
+    /// ```
+    #[must_use]
+    pub fn message_carrier(mut self, carrier: impl MessageCarrier) -> Self {
+        self.adapters.carrier_type = Some(type_name_of_val(&carrier));
+        self.adapters.carrier = Some(CustomCarrier::of_messages(carrier));
+        self
+    }
+
     /// Carries the frames between replicas over a [`Transport`] of your own.
     ///
     /// `open` is called once per start, when the node has its replica id. It also gets the key that
@@ -106,8 +122,8 @@ impl Settings {
     ///
     /// The node refuses a storage that is another replica's, was emptied, or is an earlier copy of
     /// its own. A directory keeps the kind of storage that it was created with, but the nodes
-    /// of a cluster may differ. `paxosctl` cannot open the storage, so the program restores with
-    /// [`crate::service::RestoreOrder::record_with`], and recovers with
+    /// of a cluster may differ. To restore or recover it, pass the adapter to `paxosctl::run`, or
+    /// call [`crate::service::RestoreOrder::record_with`] or
     /// [`crate::service::Survivors::inspect_with`].
     #[must_use]
     pub fn storage_adapter<S: Storage + 'static>(

@@ -21,6 +21,8 @@ mod by_format;
 mod by_id;
 mod frames;
 mod links;
+#[cfg(feature = "quic")]
+mod messages;
 mod model;
 mod network;
 mod payloads;
@@ -30,6 +32,8 @@ mod streams;
 
 #[cfg(feature = "quic")]
 pub use by_format::transport_adapter;
+#[cfg(feature = "quic")]
+pub use messages::message_carrier;
 pub use report::Report;
 #[cfg(feature = "quic")]
 pub use streams::carrier;

@@ -37,6 +37,19 @@ impl ControlEndpoint {
         self.port().resolver.slowest()
     }
 
+    /// Returns whether it runs on a [`crate::MessageCarrier`].
+    #[doc(hidden)]
+    pub fn carries_messages(&self) -> bool {
+        self.port().carries_messages()
+    }
+
+    /// Returns how that carrier's `send` to `address` has last failed, or for how long it has blocked.
+    /// Returns `None` if it works, or if the address has not been dialled for half a minute.
+    #[doc(hidden)]
+    pub fn carrier_fault(&self, address: &str) -> Option<String> {
+        self.port().carrier_fault(address)
+    }
+
     /// Ends the backoff of an address, because the process there has made contact.
     #[doc(hidden)]
     pub fn note_contact(&self, address: &str) {

@@ -76,7 +76,7 @@ pub struct ControlEndpoint(Arc<Shared>);
 
 struct Shared {
     admission: Arc<Admission>,
-    /// Empty without QUIC.
+    /// Those on UDP, and then the one on a carrier of messages.
     endpoints: Vec<Endpoint>,
     /// Tells the other side which TCP sockets are from one process, as the UDP port does for QUIC.
     dialer_id: u64,
@@ -191,7 +191,8 @@ impl ControlEndpoint {
         } else {
             address.to_owned()
         };
-        let (this, listener) = Self::open(&ip_address, credentials, port, options.limits)?;
+        let (this, listener) =
+            Self::open(Some(address), &ip_address, credentials, port, options.limits)?;
         let Shared { admission, endpoints, acceptors, .. } = &*this.0;
 
         let handler = stream::handler(admission, identity)?;
@@ -207,7 +208,7 @@ impl ControlEndpoint {
         let server =
             endpoint::server_config(crypto.map_err(QuicError::tls)?, this.limits(), Purpose::Main);
         for endpoint in endpoints {
-            endpoint.set_server_config(Some(server.clone()));
+            endpoint.set_server_config(Some(admission.port.adapt(endpoint, server.clone())));
             let accepting = accept_without_transport(Arc::clone(admission), endpoint.clone());
             acceptors.lock().push(tokio::spawn(accepting).abort_handle());
         }
@@ -224,21 +225,24 @@ impl ControlEndpoint {
         credentials: ClusterCredentials,
         options: ControlOptions,
     ) -> Result<Self, QuicError> {
-        Ok(Self::open("[::]:0", credentials, options.port()?, options.limits)?.0)
+        Ok(Self::open(None, "[::]:0", credentials, options.port()?, options.limits)?.0)
     }
 
+    /// `listen` is the address as it was written, or `None` for an endpoint that only dials.
     fn open(
-        address: &str,
+        listen: Option<&str>,
+        ip_address: &str,
         credentials: ClusterCredentials,
-        port: Port,
+        mut port: Port,
         limits: Limits,
     ) -> Result<(Self, ControlListener), QuicError> {
         tokio::runtime::Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
         let send_errors = SendErrors::new();
         let sockets = Sockets::new(send_errors.runtime());
         let open = |socket| endpoint::endpoint(socket, &limits, Some(sockets.runtime()));
-        let udp = if port.has(Carrier::Quic) { bind::udp(address)? } else { Vec::new() };
-        let endpoints = udp.into_iter().map(open).collect::<Result<_, _>>()?;
+        let udp = if port.has(Carrier::Quic) { bind::udp(ip_address)? } else { Vec::new() };
+        let mut endpoints: Vec<_> = udp.into_iter().map(open).collect::<Result<_, _>>()?;
+        endpoints.extend(port.open_messages(listen, &sockets, &send_errors)?);
 
         let watch = || ExpiryWatch::start(credentials.identity(), "this process".to_owned());
         let expiry = credentials.derived().is_none().then(watch);
@@ -267,7 +271,7 @@ impl ControlEndpoint {
     /// Returns the address of the first socket, or `None` with only a custom carrier.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         let udp = self.0.endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
-        udp.or(self.port().tcp_address())
+        udp.filter(|at| !bind::is_made_up(*at)).or(self.port().tcp_address())
     }
 
     /// Returns whether it is configured with `carrier`. A custom one counts as TCP.
@@ -351,6 +355,13 @@ impl ControlEndpoint {
     async fn dial_route(&self, config: rustls::ClientConfig, route: Route<'_>) -> Dialled {
         let dialled = match route {
             Route::Quic(remotes, limits) => self.dial_quic(config, remotes, &limits).await,
+            Route::Messages(messages, address, limits) => {
+                let config = quic_config(config, &limits)?;
+                match messages.connect(address, config, &limits, Purpose::Client).await {
+                    Ok(connection) => self.0.open_stream(connection).await,
+                    Err(close) => Err(close),
+                }
+            }
             Route::Stream(target) => stream::dial(&self.0, config, target).await,
         };
         dialled.map_err(|mut close| {
@@ -367,11 +378,7 @@ impl ControlEndpoint {
         remotes: Vec<SocketAddr>,
         limits: &Limits,
     ) -> Dialled {
-        let crypto =
-            QuicClientConfig::try_from(config).map_err(|error| Close::lost(error.to_string()))?;
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(endpoint::transport_config(limits, Purpose::Client));
-
+        let config = quic_config(config, limits)?;
         let mut attempts = JoinSet::new();
         for remote in remotes {
             let shared = Arc::clone(&self.0);
@@ -415,11 +422,23 @@ impl ControlEndpoint {
     }
 }
 
+fn quic_config(tls: rustls::ClientConfig, limits: &Limits) -> Result<ClientConfig, Close> {
+    let crypto = QuicClientConfig::try_from(tls).map_err(|error| Close::lost(error.to_string()))?;
+    let mut config = ClientConfig::new(Arc::new(crypto));
+    config.transport_config(endpoint::transport_config(limits, Purpose::Client));
+    Ok(config)
+}
+
 impl Shared {
     async fn dial(&self, config: ClientConfig, remote: SocketAddr) -> Dialled {
         let limits = &self.admission.limits;
         let connection =
             dial::connect_to(&self.endpoints, &self.send_errors, limits, config, remote).await?;
+        self.open_stream(connection).await
+    }
+
+    async fn open_stream(&self, connection: Connection) -> Dialled {
+        let limits = &self.admission.limits;
         // The other side allows a stream only once it has accepted this side's certificate.
         let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
         let streams = streams.map_err(|_| Close::lost("timed out opening a stream"))??;

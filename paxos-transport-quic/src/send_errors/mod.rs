@@ -71,6 +71,12 @@ impl SendErrors {
         }))
     }
 
+    /// Tells the dials of `remote` that a packet was not sent.
+    pub(crate) fn report(&self, remote: SocketAddr, error: String) {
+        // The send fails only if no task is dialling, and then the error is not needed.
+        let _ = self.0.send((remote, error));
+    }
+
     /// Resolves to the first error after this call in sending to `remote`.
     pub(crate) fn next(&self, remote: SocketAddr) -> impl Future<Output = String> {
         let mut errors = self.0.subscribe();
@@ -120,9 +126,7 @@ impl Socket {
     fn report(&self, remote: SocketAddr, error: &io::Error) {
         let local = self.local;
         let remote = unmapped(remote);
-        // The send fails only if no task is dialling, and then the error is not needed.
-        let _ =
-            self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
+        self.errors.report(remote, format!("this machine cannot send from {local}: {error}"));
         let mut warnings = self.warnings.lock();
         if warnings.admit(paxos_env::time::now(), LOG_INTERVAL) {
             tracing::warn!(%local, %remote, %error, "the kernel refused to send a packet");

@@ -51,10 +51,7 @@ pub async fn carrier<C: StreamCarrier>(
     addresses: [&str; 3],
     mut make: impl AsyncFnMut(&str) -> C,
 ) -> Report {
-    let settings = Settings { peers: addresses.map(String::from).into(), ..Settings::default() };
-    if let Err(error) = settings.check() {
-        panic!("a node must accept the addresses: {error}");
-    }
+    check_addresses(addresses);
 
     let (sender, accepted) = mpsc::unbounded_channel();
     let mut nodes = Nodes {
@@ -106,6 +103,13 @@ pub async fn carrier<C: StreamCarrier>(
     report.skip("that addresses from other nodes are checked: the suite dials only yours");
     report.skip("streams that are idle for long, and machines that fail without closing them");
     report
+}
+
+pub(super) fn check_addresses(addresses: [&str; 3]) {
+    let settings = Settings { peers: addresses.map(String::from).into(), ..Settings::default() };
+    if let Err(error) = settings.check() {
+        panic!("a node must accept the addresses: {error}");
+    }
 }
 
 /// The dialling side and the accepting side.
@@ -336,7 +340,7 @@ async fn read(stream: &mut (impl AsyncRead + Unpin), mut expected: &[u8], rule: 
 }
 
 /// Panics with `rule` after [`PATIENCE`]. A last poll, as in `timeout`, would hide a lost wakeup.
-async fn in_time<T>(rule: &str, future: impl Future<Output = T>) -> T {
+pub(super) async fn in_time<T>(rule: &str, future: impl Future<Output = T>) -> T {
     tokio::select! {
         biased;
         () = sleep(PATIENCE) => panic!("timed out: {rule}"),
@@ -348,7 +352,7 @@ async fn require<T>(rule: &str, future: impl Future<Output = io::Result<T>>) -> 
     in_time(rule, future).await.unwrap_or_else(|error| panic!("{rule}: {error}"))
 }
 
-async fn retry<T>(rule: &str, mut attempt: impl AsyncFnMut() -> io::Result<T>) -> T {
+pub(super) async fn retry<T>(rule: &str, mut attempt: impl AsyncFnMut() -> io::Result<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match in_time(rule, attempt()).await {

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 
 mod bus;
 mod carriers;
+mod messages;
 mod transports;
 
 /// Asserts that `suite` fails for each quirk, with a message that contains its rule.

@@ -83,13 +83,25 @@ async fn switch(from: Way, to: Way) {
     join_all(nodes.iter().map(|node| node.shutdown())).await;
 }
 
+/// Switches between the pairs with or without the carrier of messages, so that two tests share the
+/// time. Two carriers are no pair, because the manual leads from one to the other through QUIC.
+async fn switch_pairs(has_messages: bool) {
+    let pairs = Way::ALL.into_iter().flat_map(|from| Way::ALL.map(|to| [from, to]));
+    let pairs = pairs.filter(|pair| pair.contains(&Way::Messages) == has_messages);
+    let pairs = pairs.filter(|[from, to]| from.name() != to.name());
+    join_all(pairs.map(|[from, to]| Box::pin(switch(from, to)))).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn old_path_can_be_blocked_once_no_node_warns_for_every_pair_of_transports() {
-    let pairs = Way::ALL.into_iter().flat_map(|from| Way::ALL.map(|to| (from, to)));
-    let switches =
-        pairs.filter(|(from, to)| from != to).map(|(from, to)| Box::pin(switch(from, to)));
-    join_all(switches).await;
+    switch_pairs(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn old_path_can_be_blocked_after_a_switch_to_or_from_messages() {
+    switch_pairs(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

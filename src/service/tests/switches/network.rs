@@ -1,4 +1,4 @@
-//! Four ways between the nodes of a test, each of which can be made slow to connect, or blocked.
+//! Five ways between the nodes of a test, each of which can be made slow to connect, or blocked.
 //!
 //! The members' addresses are those of relays on the loopback, and each node listens behind its relay.
 
@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex};
 
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
-use paxos_transport_quic::{Carrier, StreamCarrier};
+use paxos_transport_quic::{
+    Carrier, ChannelCarrier, ChannelEndpoint, MessageCarrier, MessageInbox, StreamCarrier,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::mpsc;
@@ -35,14 +37,17 @@ pub(super) enum Way {
     Carrier,
     /// With QUIC on the port.
     Adapter,
+    Messages,
 }
 
 impl Way {
-    pub(super) const ALL: [Self; 4] = [Self::Quic, Self::Tcp, Self::Carrier, Self::Adapter];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Quic, Self::Tcp, Self::Carrier, Self::Adapter, Self::Messages];
 
     /// Returns its name in a node's status.
     pub(super) fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        let way = if self == Self::Messages { Self::Carrier } else { self };
+        format!("{way:?}").to_lowercase()
     }
 }
 
@@ -70,9 +75,10 @@ pub(super) struct Network {
     pub(super) site: Site,
     pub(super) adapter: MemoryNetwork,
     tunnel: Tunnel,
+    post: Post,
     /// Where the nodes listen.
     backs: Vec<String>,
-    ways: [Arc<Conditions>; 4],
+    ways: [Arc<Conditions>; 5],
     _relays: JoinSet<()>,
 }
 
@@ -80,7 +86,7 @@ impl Network {
     pub(super) async fn new() -> Self {
         let site = Site::new().await;
         let backs = Site::free_addresses();
-        let ways: [Arc<Conditions>; 4] = Default::default();
+        let ways: [Arc<Conditions>; 5] = Default::default();
         let of = |way: Way| Arc::clone(&ways[way as usize]);
 
         let mut relays = JoinSet::new();
@@ -95,7 +101,12 @@ impl Network {
             listeners: Arc::default(),
             conditions: of(Way::Carrier),
         };
-        Self { site, adapter: MemoryNetwork::new(), tunnel, backs, ways, _relays: relays }
+        let post = Post {
+            backs: tunnel.backs.clone(),
+            channel: ChannelCarrier::default(),
+            conditions: of(Way::Messages),
+        };
+        Self { site, adapter: MemoryNetwork::new(), tunnel, post, backs, ways, _relays: relays }
     }
 
     pub(super) fn way(&self, way: Way) -> &Conditions {
@@ -114,6 +125,7 @@ impl Network {
             Way::Quic => settings.transport([Carrier::Quic]),
             Way::Tcp => settings.transport([Carrier::Tcp]),
             Way::Carrier => settings.carrier(self.tunnel.clone()),
+            Way::Messages => settings.message_carrier(self.post.clone()),
             Way::Adapter => {
                 settings.transport([Carrier::Quic]).transport_adapter(move |format, _| {
                     let links = adapter.transport(format.replica);
@@ -123,6 +135,11 @@ impl Network {
             }
         }
     }
+}
+
+/// Returns whether it is QUIC's Initial packet (RFC 9000, 17.2.2), whose second bit may be greased.
+fn is_initial(packet: &[u8]) -> bool {
+    packet[0] & 0xb0 == 0x80
 }
 
 /// Gives each sender a socket of its own toward `back`, as a NAT does.
@@ -142,11 +159,9 @@ async fn relay_udp(front: UdpSocket, back: SocketAddr, conditions: Arc<Condition
             tasks.spawn(relay_answers(socket, Arc::clone(&front), sender, Arc::clone(&conditions)));
         }
 
-        // The first byte of an Initial packet (RFC 9000, 17.2.2), whose second bit may be greased.
-        let is_initial = buffer[0] & 0xb0 == 0x80;
         let socket = Arc::clone(&sockets[&sender]);
         let delay = conditions.connect_time();
-        if is_initial && !delay.is_zero() {
+        if is_initial(&buffer) && !delay.is_zero() {
             let packet = buffer[..length].to_vec();
             tasks.spawn(async move {
                 sleep(delay).await;
@@ -245,6 +260,39 @@ impl StreamCarrier for Tunnel {
         listener.ok_or(io::ErrorKind::NotFound)?.send(accepted).await.map_err(io::Error::other)?;
         tokio::spawn(relay_streams(near, far, Arc::clone(&self.conditions)));
         Ok(dialled)
+    }
+}
+
+/// A carrier of messages in memory.
+#[derive(Clone)]
+struct Post {
+    backs: BTreeMap<String, String>,
+    channel: ChannelCarrier,
+    conditions: Arc<Conditions>,
+}
+
+impl MessageCarrier for Post {
+    type Endpoint = ChannelEndpoint;
+
+    fn open(&self, address: Option<&str>, inbox: MessageInbox) -> io::Result<ChannelEndpoint> {
+        self.channel.open(address, inbox)
+    }
+
+    async fn send(
+        &self,
+        from: &ChannelEndpoint,
+        to: &str,
+        message: Vec<u8>,
+    ) -> io::Result<Vec<u8>> {
+        // Only a dial names a relay. The first packet follows the header and its length.
+        let back = self.backs.get(to);
+        if back.is_some() && is_initial(&message[11..]) {
+            sleep(self.conditions.connect_time()).await;
+        }
+        if !self.conditions.passes(message.len()) {
+            return Ok(Vec::new());
+        }
+        self.channel.send(from, back.map_or(to, String::as_str), message).await
     }
 }
 

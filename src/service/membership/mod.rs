@@ -16,6 +16,7 @@ mod newcomers;
 pub(crate) mod own_name;
 pub(super) mod plan;
 mod policy;
+pub(super) mod reach;
 pub(super) mod rejoin;
 pub(super) mod rotation;
 pub(super) mod secret_check;

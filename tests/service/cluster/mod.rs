@@ -2,6 +2,7 @@
 
 mod admission;
 mod call_size;
+mod carriers;
 mod costs;
 mod load;
 mod test_cluster;

@@ -134,6 +134,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "state_not_compared"
         | "link_refused"
         | "transport_mismatch"
+        | "port_unreachable"
+        | "carrier_failed"
         | "overloaded"
         | "slow_application"
         | "migrating"

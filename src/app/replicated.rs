@@ -85,6 +85,12 @@ impl<A: App> Replicated<A> {
         Self { host_level: Some(level), ..self }
     }
 
+    /// Makes this a created group. It keeps no memory for its next image, because that of all groups
+    /// together could double what a host needs.
+    pub(crate) fn for_created_group(self) -> Self {
+        Self { spare: Arc::new(Spare::off()), ..self }
+    }
+
     /// Lets a snapshot be restored without these fields, as [`crate::Settings::drop_fields`] does.
     #[must_use]
     pub fn drop_fields(mut self, names: &[String]) -> Self {

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::base::blocking::spawn_blocking;
 use crate::base::task::SpawnBoxed as _;
 
-/// A smaller image gains too little for a timer, of which a host would have one for each group.
+/// A smaller image gains too little for a timer.
 const BYTES_MIN: usize = 1 << 20;
 /// If snapshots are further apart, new memory is a small part of a node's work.
 const LIFETIME: Duration = Duration::from_secs(60);
@@ -27,7 +27,10 @@ const LIFETIME: Duration = Duration::from_secs(60);
 type Shelf = Mutex<Vec<u8>>;
 
 #[derive(Default)]
-pub(super) struct Spare(Mutex<Lease>);
+pub(super) struct Spare {
+    lease: Mutex<Lease>,
+    is_off: bool,
+}
 
 #[derive(Default)]
 struct Lease {
@@ -37,8 +40,13 @@ struct Lease {
 }
 
 impl Spare {
+    /// Keeps nothing.
+    pub(super) fn off() -> Self {
+        Self { is_off: true, ..Self::default() }
+    }
+
     fn shelf(&self) -> Option<Arc<Shelf>> {
-        self.0.lock().shelf.upgrade()
+        self.lease.lock().shelf.upgrade()
     }
 
     /// Returns an empty buffer.
@@ -57,11 +65,11 @@ impl Spare {
     /// Starts the [`LIFETIME`] again, if a snapshot of this size is large.
     pub(super) fn on_snapshot(&self, bytes: usize) {
         // The node simulator has no runtime.
-        if bytes < BYTES_MIN || Handle::try_current().is_err() {
+        if self.is_off || bytes < BYTES_MIN || Handle::try_current().is_err() {
             return;
         }
 
-        let mut lease = self.0.lock();
+        let mut lease = self.lease.lock();
         let kept = lease.shelf.upgrade().unwrap_or_default();
         *lease = Lease { shelf: Arc::downgrade(&kept), timer: JoinSet::new() };
         lease.timer.spawn_boxed(async move {

@@ -155,7 +155,7 @@ impl Kinds {
             kind,
             move |group, builder, settings, dir| {
                 let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
-                let machine = machine.with_queries(queries.clone());
+                let machine = machine.with_queries(queries.clone()).for_created_group();
                 let checked = dir.check_no_tables();
                 async move {
                     checked?;

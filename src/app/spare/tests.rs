@@ -107,7 +107,7 @@ fn snapshots_and_records_share_one_buffer_and_wait_for_none() {
 #[test]
 fn created_group_keeps_no_buffer() {
     simulate(async {
-        let spare = Replicated::new(State::default()).for_created_group().spare();
+        let spare = Replicated::new(State(Vec::<String>::new())).for_created_group().spare();
         spare.on_snapshot(BYTES_MIN);
         drop(spare.lend(vec![0; BYTES_MIN]));
         assert_eq!(kept(&spare), 0);

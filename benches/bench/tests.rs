@@ -196,7 +196,7 @@ async fn dropping_a_run_stops_its_load() {
 async fn transports_share_one_table() {
     let names = ["quic", "tcp", "grpc", "websocket", "messages"];
     let report =
-        run(&format!("--smoke --seconds 0.5 --app vec --transport {}", names.join(","))).await;
+        run(&format!("--smoke --seconds 2 --app vec --transport {}", names.join(","))).await;
 
     assert_eq!(crate::table::table(&report).columns()[0].cells, names);
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::conversation::Conversation;
 use super::format::{self, Party, Side, Sizes};
-use super::job::Job;
+use super::job::{self, Job};
 use super::sends::{SendFn, Sending, Sends};
 use crate::limits::Limits;
 use crate::send_errors::SendErrors;
@@ -92,7 +92,8 @@ impl Hub {
         let conversation = Conversation::new(other, self.sizes, &self.limits, time::now());
         let conversation = Arc::new(Mutex::new(conversation));
         let mut sends = Sends::new(Weak::clone(&self.this), other, Arc::clone(&conversation));
-        let sends = Job::new(self.runtime.clone(), Box::new(move |cx| sends.poll(cx)));
+        let pool = if other.side == Side::Dialling { &job::TO_CALLERS } else { &job::TO_DIALLED };
+        let sends = Job::new(self.runtime.clone(), pool, Box::new(move |cx| sends.poll(cx)));
         Arc::new(Entry { conversation, sends })
     }
 

@@ -17,16 +17,22 @@ use std::task::Wake;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The most threads in a process. A new one starts only while all others are busy.
+/// The most threads in a pool. A new one starts only while all others are busy.
 const THREADS_MAX: usize = 128;
 
 /// Only its blocking pool is used. That of the node's runtime would not do, because dropping a
 /// runtime waits for the pool, and the node's own disk work needs it.
-static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+pub(super) type Pool = LazyLock<Runtime>;
+
+/// There are two, so that answers to many clients which have vanished cannot hold up the members.
+pub(super) static TO_DIALLED: Pool = LazyLock::new(new_pool);
+pub(super) static TO_CALLERS: Pool = LazyLock::new(new_pool);
+
+fn new_pool() -> Runtime {
     let mut builder = Builder::new_current_thread();
     builder.max_blocking_threads(THREADS_MAX).thread_name("paxos-carrier");
     builder.build().expect("a runtime without drivers opens nothing")
-});
+}
 
 type Poller = Box<dyn FnMut(&mut Context<'_>) + Send>;
 
@@ -37,6 +43,7 @@ pub(super) struct Job(Arc<Task>);
 struct Task {
     /// The runtime whose timers and sockets the function uses.
     runtime: Handle,
+    pool: &'static Pool,
     /// A simulated process has no other threads.
     is_simulated: bool,
     poller: Mutex<Option<Poller>>,
@@ -46,9 +53,10 @@ struct Task {
 }
 
 impl Job {
-    pub(super) fn new(runtime: Handle, poller: Poller) -> Self {
+    pub(super) fn new(runtime: Handle, pool: &'static Pool, poller: Poller) -> Self {
         Self(Arc::new(Task {
             runtime,
+            pool,
             is_simulated: paxos_env::is_simulated(),
             poller: Mutex::new(Some(poller)),
             wakes: AtomicUsize::new(0),
@@ -80,8 +88,9 @@ impl Wake for Task {
         if self.is_simulated {
             self.runtime.clone().spawn(async move { self.run() });
         } else {
+            let pool = self.pool;
             #[expect(clippy::disallowed_methods, reason = "a simulated process spawns a task")]
-            POOL.spawn_blocking(move || self.run());
+            pool.spawn_blocking(move || self.run());
         }
     }
 }

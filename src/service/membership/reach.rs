@@ -8,7 +8,7 @@
 //!
 //! - It only warns. It never makes a node unready, and nothing is refused because of it.
 //! - A member is named only after several dials in a row have failed, and only on evidence that it
-//!   is more than down: it is linked over the adapter, or the carrier's own `send` has failed.
+//!   is more than down: it is linked, or the carrier's own `send` fails and this node has no link at all.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -25,7 +25,8 @@ use crate::service::error::OperationError;
 use crate::service::protocol::message::DESCRIBE;
 use crate::service::state::State;
 
-/// The pause between two rounds of dials. Beside an adapter, each costs a handshake per member.
+/// The pause between two rounds of dials. A round tries the next member, and those that failed in
+/// the last one. Trying all would cost 50 hosts 800 handshakes a second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// One dial may fail because a member restarts, or is too busy for a handshake.
 const FAILURES_MIN: u32 = 3;
@@ -62,12 +63,17 @@ pub(crate) fn may_be_hidden(state: &State) -> bool {
 
 /// Runs until it is cancelled.
 pub(crate) async fn run(state: Arc<State>) {
-    let mut failures = BTreeMap::new();
-    loop {
+    let mut failures = BTreeMap::<ReplicaId, u32>::new();
+    for round in 0_usize.. {
         sleep(CHECK_INTERVAL).await;
         let Some(view) = state.view() else { continue };
         let others = view.membership.members().filter(|member| member.id != view.replica);
-        let checks: Vec<_> = others.map(|member| check(&state, member)).collect();
+        let others: Vec<_> = others.collect();
+        let next = others.get(round % others.len().max(1)).map(|member| member.id);
+        let is_due =
+            |member: &&Member| next == Some(member.id) || failures.contains_key(&member.id);
+        let due = others.into_iter().filter(is_due);
+        let checks: Vec<_> = due.map(|member| check(&state, member)).collect();
         let mut found: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
 
         let in_a_row = |id| failures.get(&id).map_or(1, |count: &u32| count.saturating_add(1));
@@ -99,7 +105,12 @@ async fn check(state: &State, member: &Member) -> Option<(ReplicaId, Obstacle, S
         state.connected().contains(&id)
             && state.links.get().is_some_and(|links| links.on_adapter.lock().contains(&id))
     };
-    if !is_on_adapter() && endpoint.carrier_fault(&address).is_none() {
+    // A `send` to a member that is down fails too, and other problems name that.
+    let carrier_fault = || {
+        let connected = state.connected();
+        endpoint.carrier_fault(&address).filter(|_| connected.is_empty() || connected.contains(&id))
+    };
+    if !is_on_adapter() && carrier_fault().is_none() {
         return None;
     }
 
@@ -115,6 +126,6 @@ async fn check(state: &State, member: &Member) -> Option<(ReplicaId, Obstacle, S
         );
         return Some((id, Obstacle::Port, cause));
     }
-    let fault = endpoint.carrier_fault(&address)?;
+    let fault = carrier_fault()?;
     Some((id, Obstacle::Carrier, format!("{id} cannot be dialled at {address}: {fault}")))
 }

@@ -134,6 +134,11 @@ fn send_that_fails_is_named_although_the_member_dials_the_link_itself() {
         own.closed.lock().unwrap().clear();
         let has_ended = async || problem(&nodes[0], "carrier_failed").is_none().then_some(());
         eventually("the end of the warning", has_ended).await;
+
+        nodes[2].shutdown().await.unwrap();
+        own.closed.lock().unwrap().insert(ADDRESSES[2]);
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(problem(&nodes[0], "carrier_failed"), None, "a member that is only down");
     });
 }
 
@@ -158,7 +163,7 @@ fn closed_port_beside_an_adapter_is_a_warning_and_a_stopped_member_is_not() {
         }
 
         site.calls.closed.lock().unwrap().insert(ADDRESSES[1]);
-        sleep(Duration::from_secs(20)).await;
+        sleep(Duration::from_secs(23)).await;
         assert!(warning().unwrap().contains("its port at node:2 cannot be reached"));
         assert!(nodes[..2].iter().all(|node| node.health().is_ready()));
         assert_eq!(nodes[0].execute(1).await, Ok(1));

@@ -149,7 +149,7 @@ impl Drop for Handshake {
 fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         // All callers of a carrier of messages have one prefix, so one could take the others' share.
-        address if crate::bind::is_made_up((address, 0).into()) => address,
+        IpAddr::V6(address) if crate::bind::is_made_up((address, 0).into()) => address.into(),
         IpAddr::V6(address) => {
             IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)))
         }

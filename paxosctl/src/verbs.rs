@@ -392,8 +392,7 @@ pub(crate) enum Verb {
 
     /// Print the state of a stopped node or a backup as JSON
     ///
-    /// It reads an App or tables without their program, and changes no file, except that
-    /// reading a storage adapter counts as a start. For a running node,
+    /// It reads an App or tables without their program, and changes no file. For a running node,
     /// first write a file with `export`. Tables need a paxosctl that is built with that feature.
     /// A storage adapter is opened as for a start, which it records.
     #[command(verbatim_doc_comment)]

@@ -54,10 +54,15 @@ impl HomeRuntime {
         self.create(|| sleep(duration))
     }
 
-    fn enter_for_call(&self) -> Option<EnterGuard<'_>> {
+    #[inline]
+    pub(crate) fn is_current(&self) -> bool {
         let is_home =
             |current: Handle| self.0.as_ref().is_none_or(|home| home.id() == current.id());
-        if Handle::try_current().is_ok_and(is_home) {
+        Handle::try_current().is_ok_and(is_home)
+    }
+
+    fn enter_for_call(&self) -> Option<EnterGuard<'_>> {
+        if self.is_current() {
             return None;
         }
         runtime_for_calls().or(self.0.as_ref()).map(Handle::enter)

@@ -6,11 +6,13 @@
 //! # Invariants
 //!
 //! - The state is lent only between two pieces of the apply task's work, where it answers reads itself.
+//! - One reader has it at a time, and none while the apply task runs a query. Closures that turn
+//!   slow together would otherwise occupy every worker, and stop the timers of all groups.
 //! - No thread blocks for the loan: a reader declines, and the apply task waits asynchronously.
 //! - A read joins only a round that the driver has not taken yet.
 #![cfg_attr(not(feature = "service"), allow(dead_code, reason = "only an `App` lends its state"))]
 
-use core::any::TypeId;
+use core::any::{Any, TypeId};
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use core::time::Duration;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +22,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 use paxos_core::ids::{Slot, Time};
 use tokio::runtime::RuntimeMetrics;
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, oneshot};
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard, OwnedMutexGuard, oneshot};
 
 use crate::runtime::pipeline::reply::AnswerSender;
 use crate::types::error::ClientError;
@@ -43,7 +45,7 @@ pub(crate) type RoundOutcome = Shared<oneshot::Receiver<Result<Slot, ClientError
 #[derive(Debug)]
 pub(crate) struct DirectReads {
     /// Empty once the apply task has ended, so that handles do not keep the state in memory.
-    state: Arc<RwLock<Option<AnyState>>>,
+    state: Arc<AsyncMutex<Option<AnyState>>>,
     /// The apply task writes these two.
     is_awaited: AtomicBool,
     has_ended: AtomicBool,
@@ -56,6 +58,14 @@ pub(crate) struct DirectReads {
     /// The driver: the highest read index, and the nanosecond after the newest was requested, or zero.
     index: AtomicU64,
     index_requested: AtomicU64,
+}
+
+pub(crate) struct Borrowed<'a>(MutexGuard<'a, Option<AnyState>>);
+
+impl Borrowed<'_> {
+    pub(crate) fn state(&self) -> &(dyn Any + Send + Sync) {
+        self.0.as_deref().expect("the state is taken only after the end")
+    }
 }
 
 /// It has cache lines of its own, because stale reads use the fields around it.
@@ -118,10 +128,10 @@ impl DirectReads {
         site
     }
 
-    /// Returns the state, unless the apply task works on it or waits to.
-    pub(crate) fn borrow(&self) -> Option<RwLockReadGuard<'_, AnyState>> {
-        let state = self.state.try_read().ok().filter(|_| !self.has_ended.load(Ordering::Acquire));
-        RwLockReadGuard::try_map(state?, Option::as_ref).ok()
+    /// Returns the state, unless another reader or the apply task has it or waits for it.
+    pub(crate) fn borrow(&self) -> Option<Borrowed<'_>> {
+        let state = self.state.try_lock().ok()?;
+        (!self.has_ended.load(Ordering::Acquire)).then_some(Borrowed(state))
     }
 
     /// Returns whether tasks wait in the runtime's global queue.
@@ -132,7 +142,7 @@ impl DirectReads {
         self.runtime.as_ref().is_some_and(|runtime| runtime.global_queue_depth() > 0)
     }
 
-    /// Returns whether the apply task waits for the running reads.
+    /// Returns whether the apply task waits for the running read.
     pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.load(Ordering::Acquire)
     }
@@ -205,13 +215,13 @@ impl DirectReads {
 #[derive(Debug)]
 pub(crate) struct Lender {
     reads: Arc<DirectReads>,
-    withheld: Option<OwnedRwLockWriteGuard<Option<AnyState>>>,
+    withheld: Option<OwnedMutexGuard<Option<AnyState>>>,
 }
 
 impl Lender {
     pub(crate) fn new(state: AnyState, runtime: Option<RuntimeMetrics>) -> Self {
         let reads = DirectReads {
-            state: Arc::new(RwLock::new(Some(state))),
+            state: Arc::new(AsyncMutex::new(Some(state))),
             is_awaited: false.into(),
             has_ended: false.into(),
             runtime,
@@ -237,16 +247,16 @@ impl Lender {
     /// Returns false if a read is running.
     pub(crate) fn try_withhold(&mut self) -> bool {
         if self.withheld.is_none() {
-            self.withheld = Arc::clone(&self.reads.state).try_write_owned().ok();
+            self.withheld = Arc::clone(&self.reads.state).try_lock_owned().ok();
         }
         self.withheld.is_some()
     }
 
-    /// Waits for the running reads, and lets no other begin.
+    /// Waits for the running read, and lets no other begin.
     pub(crate) async fn withhold(&mut self) {
         if self.withheld.is_none() {
             self.reads.is_awaited.store(true, Ordering::Release);
-            self.withheld = Some(Arc::clone(&self.reads.state).write_owned().await);
+            self.withheld = Some(Arc::clone(&self.reads.state).lock_owned().await);
             self.reads.is_awaited.store(false, Ordering::Release);
         }
     }
@@ -298,7 +308,7 @@ mod tests {
     fn state_is_not_lent_while_the_apply_task_wants_it_or_after_its_end() {
         let (mut lender, reads) = lent();
         let running = reads.borrow();
-        assert!(running.is_some() && !lender.try_withhold());
+        assert!(running.is_some() && reads.borrow().is_none() && !lender.try_withhold());
 
         let mut withholding = Box::pin(lender.withhold());
         assert!((&mut withholding).now_or_never().is_none() && reads.borrow().is_none());

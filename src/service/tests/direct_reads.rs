@@ -120,6 +120,20 @@ fn closure_that_turns_slow_holds_up_only_commands_and_then_times_out_again() {
 }
 
 #[test]
+fn closures_that_turn_slow_together_run_one_after_another() {
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        prove_quick(&nodes[0]).await;
+
+        let began = Instant::now();
+        let outcomes = join_all((0..3).map(|_| look(&nodes[0], ANY_STATE, || spend(SECOND)))).await;
+        assert_eq!(outcomes, [true, false, false].map(|is_direct| Ok((0, is_direct))));
+        assert_eq!(began.elapsed().as_secs(), 3);
+    });
+}
+
+#[test]
 fn panic_fails_only_its_read_and_a_doubted_state_is_not_lent() {
     simulate(async {
         let site = Site::new().await;

@@ -8,29 +8,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use paxos_core::ids::{Slot, Time};
 use paxos_env::time;
-use tokio::sync::RwLockReadGuard;
 
 use super::Client;
 use crate::base::priority::release_woken_task;
 use crate::equal_states::visibility::{Use, Visible};
 use crate::low_level::node::retry::Attempt;
-use crate::runtime::pipeline::direct_reads::{DirectReads, Site};
+use crate::runtime::pipeline::direct_reads::{Borrowed, DirectReads, Site};
 use crate::runtime::pipeline::queue::RequestKind;
 use crate::runtime::pipeline::reply::{Waiter, panic_in_query};
 use crate::runtime::pipeline::timeline::{Stage, Timeline};
 use crate::runtime::shared::Closing;
 use crate::types::error::{ClientError, Rejection, panic_message};
 use crate::types::machine::StateMachine;
-use crate::types::machine::hooks::AnyState;
 use crate::types::request::Consistency;
 
-/// The apply task usually needs the state for microseconds. Without a second and third try, each
-/// slot would send a whole round of readers to the queue.
+/// The apply task or another reader usually needs the state for microseconds. Without a second
+/// and third try, each slot would send a whole round of readers to the queue.
 const TRIES: usize = 3;
 
 /// Where a read runs.
 pub(crate) enum Place<'a> {
-    Here(RwLockReadGuard<'a, AnyState>),
+    Here(Borrowed<'a>),
     /// On the apply task, with what is left to ensure, and by this deadline.
     Queue(Consistency, Time),
 }
@@ -75,7 +73,9 @@ impl<M: StateMachine> Client<M> {
         let now = self.shared.clock.now();
         let deadline = self.deadline_after(now);
         let is_quick = || site.is_some_and(Site::is_quick);
-        let is_direct = is_quick() && self.shared.closing() == Closing::No;
+        // A closure may use the node's runtime, for example to spawn a task.
+        let is_direct =
+            is_quick() && self.shared.closing() == Closing::No && self.shared.home.is_current();
         let Some(direct) = self.shared.direct_reads().filter(|_| is_direct) else {
             return Ok(Place::Queue(consistency, deadline));
         };
@@ -159,10 +159,10 @@ impl<M: StateMachine> Client<M> {
     pub(crate) async fn read_here<T>(
         &self,
         site: Option<&Site>,
-        state: RwLockReadGuard<'_, AnyState>,
+        state: Borrowed<'_>,
         read: impl FnOnce(&dyn Any) -> T,
     ) -> Result<T, ClientError> {
-        let lent: &(dyn Any + Send + Sync) = &**state;
+        let lent = state.state();
         let run = || timed(|| catch_unwind(AssertUnwindSafe(|| read(lent))));
         // The loan lasts for as long as a real thread would be blocked.
         #[cfg(feature = "sim")]

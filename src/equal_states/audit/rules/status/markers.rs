@@ -86,14 +86,21 @@ impl AuditStatus {
         }
     }
 
-    pub(in super::super) fn note_peers(&mut self, peers: impl Iterator<Item = (ReplicaId, Incarnation)>) {
+    pub(in super::super) fn note_peers(
+        &mut self,
+        peers: impl Iterator<Item = (ReplicaId, Incarnation)>,
+    ) {
         if let Some(answer) = &mut self.answer {
             answer.peers = peers.collect();
         }
     }
 
     /// Returns whether a peer ran as another incarnation at the last report.
-    pub(in super::super) fn has_restarted(&self, peer: ReplicaId, incarnation: Incarnation) -> bool {
+    pub(in super::super) fn has_restarted(
+        &self,
+        peer: ReplicaId,
+        incarnation: Incarnation,
+    ) -> bool {
         let mut peers = self.answer.iter().flat_map(|answer| &answer.peers);
         peers.any(|(id, earlier)| *id == peer && *earlier != incarnation)
     }

@@ -3,6 +3,7 @@
 use paxos_core::ids::Time;
 use tracing::Instrument as _;
 
+use super::super::rare::Rare;
 use super::Applier;
 use super::beside::ReadsBeside;
 use crate::equal_states::visibility::{Use, Visible};
@@ -38,6 +39,10 @@ impl<M: StateMachine> Applier<M> {
             let next = self.inbox.shared.wait_list().next_read(slot, now);
             let Some(read) = next else { break };
 
+            // The callers of a round are about to borrow the state.
+            if matches!(read.waiter, Waiter::Session(..)) {
+                self.lend_state();
+            }
             let Some(read) = self.unless_trivial(read) else { continue };
             read.waiter.enter(Stage::Applying);
             if let Some(tables) = M::hooks().tables {
@@ -51,6 +56,7 @@ impl<M: StateMachine> Applier<M> {
             }
         }
 
+        self.lend_state();
         self.inbox.has_reads = self.inbox.with_list(|list| {
             list.send_answers();
             list.has_reads()
@@ -98,6 +104,9 @@ impl<M: StateMachine> Applier<M> {
         let query = asked.query.take().expect("a query runs once");
         let span = asked.span.take();
         self.inbox.shared.wait_list().begin_query(read);
+        if !self.try_withhold_state() {
+            let _cannot_fail = self.do_rare(Rare::Readers).await;
+        }
 
         let mut answering = self.machine.query(query);
         if let Some(span) = span {

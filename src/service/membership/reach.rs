@@ -64,12 +64,14 @@ pub(crate) fn may_be_hidden(state: &State) -> bool {
 /// Runs until it is cancelled.
 pub(crate) async fn run(state: Arc<State>) {
     let mut failures = BTreeMap::<ReplicaId, u32>::new();
-    for round in 0_usize.. {
+    let mut round = 0_usize;
+    loop {
         sleep(CHECK_INTERVAL).await;
         let Some(view) = state.view() else { continue };
         let others = view.membership.members().filter(|member| member.id != view.replica);
         let others: Vec<_> = others.collect();
         let next = others.get(round % others.len().max(1)).map(|member| member.id);
+        round = round.wrapping_add(1);
         let is_due =
             |member: &&Member| next == Some(member.id) || failures.contains_key(&member.id);
         let due = others.into_iter().filter(is_due);

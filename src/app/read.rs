@@ -359,7 +359,9 @@ pub(crate) async fn read_with<
         if is_timed { timed(|| read(state)) } else { (read(state), Duration::ZERO) }
     };
     let once = Arc::new(Once(Mutex::new((Some(read), None))));
-    client.queue_read(consistency, Read(Source::Local(once.clone())), deadline, event).await?;
+    client
+        .queue_read(consistency, Read(Source::Local(once.clone())), None, deadline, event)
+        .await?;
 
     let (value, took) = once.0.lock().1.take().expect("an answered read has run its closure");
     site.inspect(|site| site.on_run(took));

@@ -27,6 +27,7 @@ use crate::low_level::node::raise::{check_migrations, target_level};
 use crate::low_level::node::retry::{Attempt, Next};
 use crate::runtime::mailbox::RequestSender;
 use crate::runtime::pipeline::admission::ClientBucket;
+use crate::runtime::pipeline::followers::Followers;
 use crate::runtime::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::runtime::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
 use crate::runtime::pipeline::request_event::RequestEvent;
@@ -574,7 +575,18 @@ impl<M: StateMachine> Client<M> {
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
         let event = self.begin(Kind::Read(consistency));
-        self.queue_read(consistency, query, self.deadline(), event).await
+        self.queue_read(consistency, query, None, self.deadline(), event).await
+    }
+
+    /// Queues a read at once, whose `followers` run after it.
+    pub(crate) fn read_with_followers(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+        followers: &Arc<Followers<M::Query, M::Answer>>,
+    ) -> impl Future<Output = Result<M::Answer, ClientError>> + use<M> {
+        let event = self.begin(Kind::Read(consistency));
+        self.queue_read(consistency, query, Some(Arc::clone(followers)), self.deadline(), event)
     }
 
     /// Queues a read at once, and returns its outcome.
@@ -583,12 +595,15 @@ impl<M: StateMachine> Client<M> {
         &self,
         consistency: Consistency,
         query: M::Query,
+        followers: Option<Arc<Followers<M::Query, M::Answer>>>,
         deadline: Time,
         event: RequestEvent,
     ) -> impl Future<Output = Result<M::Answer, ClientError>> + use<M> {
         event.begin_attempt(Stage::Queued);
         let (reply_tx, reply_rx) = oneshot::channel();
-        let waiter = Waiter::Query(Box::new(Query::new(query, reply_tx, event.clone())));
+        let mut query = Box::new(Query::new(query, reply_tx, event.clone()));
+        query.followers = followers;
+        let waiter = Waiter::Query(query);
         let queued = self.enqueue(RequestKind::Read(consistency), deadline, waiter, Attempt::First);
 
         async move {

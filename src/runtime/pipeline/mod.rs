@@ -9,6 +9,7 @@ pub(crate) mod direct_reads;
 pub(crate) mod drain;
 pub(crate) mod failover;
 pub(crate) mod fair_queue;
+pub(crate) mod followers;
 pub(crate) mod forward;
 pub(crate) mod headway;
 pub(crate) mod hold;

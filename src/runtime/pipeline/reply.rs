@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop;
 use tracing::Span;
 
+use crate::runtime::pipeline::followers::Followers;
 use crate::runtime::pipeline::run::Retry;
 use crate::runtime::pipeline::timeline::{self, Stage, Timeline};
 use crate::types::error::{ClientError, Rejection, Uncertainty};
@@ -122,13 +123,15 @@ pub(crate) struct Query<Q, A> {
     pub(crate) reply_tx: AnswerSender<A>,
     pub(crate) span: Option<Box<Span>>,
     pub(crate) timeline: Timeline,
+    pub(crate) followers: Option<Arc<Followers<Q, A>>>,
     is_stale: bool,
 }
 
 impl<Q: 'static, A: 'static> Query<Q, A> {
     #[inline]
     pub(crate) fn new(query: Q, reply_tx: AnswerSender<A>, timeline: Timeline) -> Self {
-        Self { query: Some(query), reply_tx, span: caller_span(), timeline, is_stale: false }
+        let span = caller_span();
+        Self { query: Some(query), reply_tx, span, timeline, followers: None, is_stale: false }
     }
 
     pub(crate) fn downcast(query: Box<dyn AnyQuery>) -> Self {

@@ -51,7 +51,7 @@ impl Obstacle {
                 "open the nodes' port between them: transfers, changes of members and the \
                  replacement of a node need it beside an adapter"
             }
-            Self::Carrier => "start that member if it is down, and otherwise check the carrier",
+            Self::Carrier => "check this node's carrier, or start the members if all are down",
         }
     }
 }

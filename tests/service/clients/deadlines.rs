@@ -198,6 +198,25 @@ fn cheap_calls_pass_a_slow_query_of_the_same_client_and_all_run_once() {
 }
 
 #[test]
+fn queries_that_arrive_with_a_slow_one_pass_it_and_all_run_once() {
+    simulate(async {
+        let cluster = default_cluster(3);
+        let _nodes = start_chores(&cluster).await;
+        let client = paxos::connect::<Chores>(cluster.settings(0)).await.unwrap();
+        let group = client.group().with_timeout(MINUTE);
+        // The client moves to the leader by itself.
+        sleep(SECOND).await;
+
+        let queries = [0, 0, 12_000, 0, 0].map(Chore::millis);
+        let outcomes = join_all(queries.map(|query| timed(group.query(query)))).await;
+        let seconds: Vec<_> = outcomes.iter().map(|(_, seconds)| *seconds).collect();
+        assert!(outcomes.iter().all(|(answer, _)| answer.is_ok()), "{outcomes:?}");
+        assert!(matches!(seconds[..], [0, 0, 12, ..5, ..5]), "{seconds:?}");
+        assert_eq!(queries.map(Chore::runs), [1; 5]);
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn command_that_is_slow_on_all_replicas_is_sent_once() {
     simulate(async {

@@ -7,6 +7,7 @@
 
 use core::task::{Context, Poll};
 use core::time::Duration;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::low_level::node::Node;
 use crate::low_level::node::client::{Client, ReplyTo};
 use crate::low_level::remote::server::future_set::FutureSet;
+use crate::low_level::remote::server::together::{self, Step};
 use crate::low_level::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::timeline::Kind;
@@ -70,23 +72,73 @@ pub(crate) trait Runner: Send {
 }
 
 /// The [`Runner`] of the futures that `start` returns.
-struct InPlace<M: StateMachine, S, F> {
+struct InPlace<'a, M: StateMachine, S, F> {
+    executor: &'a NodeExecutor<M>,
     start: S,
     running: FutureSet<F>,
     /// The clients of ended attempts. A new one would write to counts that all links share.
     spares: Vec<Client<M>>,
+    /// The sender of the last request. All are from one link.
+    requester: Option<Requester>,
+    /// The reads that have arrived since the last poll, and will share a request.
+    gathered: Vec<Request>,
+    together: FutureSet<BoxFuture<'a, Vec<Step<'a>>>>,
+    answered: VecDeque<(u64, Outcome)>,
 }
 
-impl<M: StateMachine, S, F> Runner for InPlace<M, S, F>
+impl<M: StateMachine, S, F> InPlace<'_, M, S, F>
+where
+    S: Fn(Option<Client<M>>, Request, Requester) -> F + Send,
+    F: Future<Output = (Client<M>, u64, Outcome)> + Send,
+{
+    fn start_alone(&mut self, request: Request) {
+        let requester = self.requester.expect("a request has been pushed");
+        self.running.push((self.start)(self.spares.pop(), request, requester));
+    }
+
+    fn start_gathered(&mut self) {
+        if let (Some(requester), 2..) = (self.requester, self.gathered.len()) {
+            let requests = core::mem::take(&mut self.gathered);
+            self.together.push(self.executor.read_together(requests, requester).boxed());
+        } else if let Some(request) = self.gathered.pop() {
+            self.start_alone(request);
+        }
+    }
+}
+
+impl<M: StateMachine, S, F> Runner for InPlace<'_, M, S, F>
 where
     S: Fn(Option<Client<M>>, Request, Requester) -> F + Send,
     F: Future<Output = (Client<M>, u64, Outcome)> + Send,
 {
     fn push(&mut self, request: Request, requester: Requester) {
-        self.running.push((self.start)(self.spares.pop(), request, requester));
+        self.requester = Some(requester);
+        if !together::is_eligible::<M>(&request) {
+            return self.start_alone(request);
+        }
+        if !together::joins(&self.gathered, &request) {
+            self.start_gathered();
+        }
+        self.gathered.push(request);
     }
 
     fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(u64, Outcome)> {
+        self.start_gathered();
+        while self.answered.is_empty()
+            && let Poll::Ready(steps) = self.together.poll_next(cx)
+        {
+            for step in steps {
+                match step {
+                    Step::Answered(number, outcome) => self.answered.push_back((number, outcome)),
+                    Step::Alone(request) => self.start_alone(request),
+                    Step::Later(running) => self.together.push(running),
+                }
+            }
+        }
+        if let Some(answered) = self.answered.pop_front() {
+            return Poll::Ready(answered);
+        }
+
         self.running.poll_next(cx).map(|(client, number, outcome)| {
             self.spares.push(client);
             (number, outcome)
@@ -127,7 +179,16 @@ impl<M: StateMachine> Executor for NodeExecutor<M> {
         let start = move |spare: Option<Client<M>>, request: Request, requester: Requester| {
             self.start(spare, request, requester)
         };
-        Some(Box::new(InPlace::<M, _, _> { start, running: FutureSet::new(), spares: Vec::new() }))
+        Some(Box::new(InPlace {
+            executor: self,
+            start,
+            running: FutureSet::new(),
+            spares: Vec::new(),
+            requester: None,
+            gathered: Vec::new(),
+            together: FutureSet::new(),
+            answered: VecDeque::new(),
+        }))
     }
 }
 
@@ -238,20 +299,25 @@ impl<M: StateMachine> NodeExecutor<M> {
 
     async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
         let event = client.begin(Kind::Read(consistency));
-        let Some(queries) = &self.queries else {
-            return event
-                .check(Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned()))));
-        };
-
-        let nesting_max = self.codec.nesting_max();
-        let query = (queries.decode)(query, Limits::request(nesting_max));
-        let query = event.check(query.map_err(codec_rejection))?;
+        let query = event.check(self.decode_query(query))?;
         let answer = event.lend(client.read(consistency, query)).await?;
-        match (queries.encode)(&answer, Limits::response(nesting_max)) {
+        event.check(self.encode_answer(&answer))
+    }
+
+    fn queries(&self) -> Result<&QueryCodec<M>, ClientError> {
+        let refusal = || ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned()));
+        self.queries.as_deref().ok_or_else(refusal)
+    }
+
+    pub(super) fn decode_query(&self, query: &[u8]) -> Result<M::Query, ClientError> {
+        let limits = Limits::request(self.codec.nesting_max());
+        (self.queries()?.decode)(query, limits).map_err(codec_rejection)
+    }
+
+    pub(super) fn encode_answer(&self, answer: &M::Answer) -> Outcome {
+        match (self.queries()?.encode)(answer, Limits::response(self.codec.nesting_max())) {
             Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
-            Err(error) => {
-                event.check(Err(ClientError::Rejected(Rejection::Answer(error.to_string()))))
-            }
+            Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
         }
     }
 }

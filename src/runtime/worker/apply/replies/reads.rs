@@ -1,7 +1,9 @@
 //! Answers the reads that have become due.
 
+use std::sync::Arc;
+
 use paxos_core::ids::Time;
-use tracing::Instrument as _;
+use tracing::{Instrument as _, Span};
 
 use super::super::rare::Rare;
 use super::Applier;
@@ -98,31 +100,51 @@ impl<M: StateMachine> Applier<M> {
     ///
     /// Answers are sent together, because a caller that was woken between two queries could be held up
     /// by the second, and passing it to another thread has a cost.
-    async fn run_query(&mut self, mut read: Waiting, began: Time) {
+    async fn run_query(&mut self, mut read: Waiting, mut began: Time) {
         let Waiter::Query(asked) = &mut read.waiter else { unreachable!("the read has a query") };
         let asked = Query::<M::Query, M::Answer>::downcast_mut(&mut **asked);
-        let query = asked.query.take().expect("a query runs once");
+        let mut query = asked.query.take().expect("a query runs once");
         let span = asked.span.take();
+        let followers = asked.followers.take().inspect(|followers| followers.begin());
         self.inbox.shared.wait_list().begin_query(read);
         if !self.try_withhold_state() {
             let _cannot_fail = self.do_rare(Rare::Readers).await;
         }
 
-        let mut answering = self.machine.query(query);
-        if let Some(span) = span {
-            answering = Box::pin(answering.instrument(*span));
-        }
-        let answered = self.inbox.drive_from(began, answering).await;
-        let answered = answered.map_err(|what| panic_in_query(self.applied, &what));
+        let (answer, is_slice_over) = loop {
+            let mut answering = self.machine.query(query);
+            if let Some(span) = &span {
+                answering = Box::pin(answering.instrument(Span::clone(span)));
+            }
+            let answered = self.inbox.drive_from(began, answering).await;
+            let answered = answered.map_err(|what| panic_in_query(self.applied, &what));
 
-        let refusal = Err(ClientError::Rejected(Rejection::Diverged));
-        let answer =
-            if self.inbox.shared.visibility.refuses(Use::Reply) { refusal } else { answered };
-        let ended = self.inbox.clock.now();
-        self.inbox.shared.meters.apply_time.on_query(began, ended);
-        let is_slice_over = self.inbox.is_slice_over(ended);
+            let refusal = Err(ClientError::Rejected(Rejection::Diverged));
+            let answer =
+                if self.inbox.shared.visibility.refuses(Use::Reply) { refusal } else { answered };
+            let ended = self.inbox.clock.now();
+            self.inbox.shared.meters.apply_time.on_query(began, ended);
+            let is_slice_over = self.inbox.is_slice_over(ended);
+
+            // Nobody waits for the rest if the caller has dropped its reference.
+            let awaited = followers.as_ref().filter(|followers| Arc::strong_count(followers) > 1);
+            let Some(followers) = awaited else { break (answer, is_slice_over) };
+            match followers.advance(answer) {
+                Ok(next) => query = next,
+                Err(last) => break (last, is_slice_over),
+            }
+            began = ended;
+            // No caller has been woken since the last query.
+            self.inbox.may_have_woken = false;
+            if is_slice_over {
+                self.inbox.yield_now().await;
+                began = self.inbox.clock.now();
+            }
+        };
+
         self.inbox.may_have_woken = self.inbox.with_list(|list| {
-            let is_sending = list.end_query::<M::Query, _>(answer) >= ANSWERS_MAX || is_slice_over;
+            let kept = list.end_query::<M::Query, _>(answer);
+            let is_sending = kept >= ANSWERS_MAX || is_slice_over || followers.is_some();
             if is_sending {
                 list.send_answers();
             }

@@ -108,6 +108,10 @@ impl Admission {
         self.delay.get_or_init(|| Delay { limit, clock });
     }
 
+    pub(crate) fn limits_delay(&self) -> bool {
+        self.delay.get().is_some()
+    }
+
     /// Returns whether a client that has `own` of the `held` permits may take another.
     #[inline]
     fn has_room(&self, own: usize, held: usize) -> bool {

@@ -204,8 +204,9 @@ fn queries_that_arrive_with_a_slow_one_pass_it_and_all_run_once() {
         let _nodes = start_chores(&cluster).await;
         let client = paxos::connect::<Chores>(cluster.settings(0)).await.unwrap();
         let group = client.group().with_timeout(MINUTE);
-        // The client moves to the leader by itself.
+        // The client moves to the leader by itself, and a link's first request is served alone.
         sleep(SECOND).await;
+        group.query(Chore::millis(0)).await.unwrap();
 
         let queries = [0, 0, 12_000, 0, 0].map(Chore::millis);
         let outcomes = join_all(queries.map(|query| timed(group.query(query)))).await;

@@ -93,7 +93,7 @@ macro_rules! answers {
 answers! {
     Plus => |Plus { n }, total| total + n,
     StrictPlus => |StrictPlus { n }, total| total + n,
-    Times => |Times { n }, total| total * n,
+    Times => |Times { n }, total| total.strict_mul(n),
     NextPlus => |it, total| (it.factor * (total + it.n)).min(it.at_most.unwrap_or(u64::MAX)),
     Served => |Served(Plus { n }), total| total + 10 * n,
     Flat => |Flat { plus }, total| total + 100 * plus.n,
@@ -142,6 +142,24 @@ fn types_that_read_the_same_bytes_are_each_refused_until_they_are_served() {
 
         node.serve_queries::<NextPlus>();
         assert_unsupported(client.query(Plus { n: 3 }).await, "a name of its own");
+    });
+}
+
+#[test]
+fn queries_that_arrive_together_each_get_their_own_answer_or_error() {
+    simulate(async {
+        let cluster = patient_cluster(1);
+        let node = start_counters(&cluster).await.remove(0);
+        node.serve_queries::<Times>();
+        let client = paxos::connect::<Counter>(cluster.settings(0)).await.unwrap();
+        client.execute(4).await.unwrap();
+        assert_eq!(client.query(Times { n: 1 }).await, Ok(4));
+
+        // The product overflows, so that query panics.
+        let factors = || (0..100).map(|n| if n % 30 == 7 { u64::MAX } else { n });
+        let queries = factors().map(|n| client.query(Times { n }));
+        let answers = futures::future::join_all(queries).await;
+        assert!(answers.into_iter().map(Result::ok).eq(factors().map(|n| n.checked_mul(4))));
     });
 }
 

@@ -113,7 +113,7 @@ where
 {
     fn push(&mut self, request: Request, requester: Requester) {
         self.requester = Some(requester);
-        if !together::is_eligible::<M>(&request) {
+        if !self.executor.may_gather(&request) {
             return self.start_alone(request);
         }
         if !together::joins(&self.gathered, &request) {

@@ -6,8 +6,8 @@
 //!
 //! - The reads of a request had all arrived before it was made, so its read index serves each.
 //! - Each read is answered or given back, and none is given back once it has begun.
-//! - A slow query holds the others up for at most [`CHECK_INTERVAL`]. They then wait on their own,
-//!   where their patience can send them to another node.
+//! - A slow query holds the others up for at most twice [`CHECK_INTERVAL`]. They then wait on their
+//!   own, where their patience can send them to another node.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use crate::types::machine::StateMachine;
 
 /// The most reads in a request. The apply task sends as many lone answers together.
 const READS_MAX: usize = 32;
-/// Reads share the shortest of their timeouts, which may end them this much early.
+/// Reads share the longest of their timeouts, which may end them this much late. A slow query that
+/// ended early would be sent to another node.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -36,15 +37,6 @@ pub(super) enum Step<'a> {
     Alone(Request),
     /// The query that is still running.
     Later(BoxFuture<'a, Vec<Self>>),
-}
-
-/// Returns whether a request may be served with others.
-pub(super) fn is_eligible<M: StateMachine>(request: &Request) -> bool {
-    // Tables answer in batches already. A request's event names its own stages, but a simulation must
-    // take the same course with a log as without.
-    matches!(request.operation, Operation::Read(..))
-        && M::hooks().tables.is_none()
-        && (!timeline::may_be_on() || paxos_env::is_simulated())
 }
 
 /// Returns whether `next` asks for the same as the reads that are `gathered`, apart from its query.
@@ -68,6 +60,18 @@ fn alone<'a>(mut request: Request, waited: Duration) -> Step<'a> {
 }
 
 impl<M: StateMachine> NodeExecutor<M> {
+    /// Returns whether a request may be served with others.
+    pub(super) fn may_gather(&self, request: &Request) -> bool {
+        matches!(request.operation, Operation::Read(..))
+            // Tables answer in batches already.
+            && M::hooks().tables.is_none()
+            // `queue_delay_max` works by counting requests.
+            && !self.shared.admission.limits_delay()
+            // A request's event names its own stages, but a simulation must take the same course
+            // with a log as without.
+            && (!timeline::may_be_on() || paxos_env::is_simulated())
+    }
+
     /// Serves reads that [`joins`] has accepted.
     pub(super) async fn read_together(
         &self,
@@ -87,17 +91,19 @@ impl<M: StateMachine> NodeExecutor<M> {
         let followers = Arc::new(Followers::new(decoded.map(|(_, query)| query).collect()));
 
         let mut client = self.client.clone();
-        let shortest = requests.iter().map(|request| request.timeout).min().unwrap_or_default();
-        client.set_request(requester.bucket, shortest, requests[0].patience);
+        let longest = requests.iter().map(|request| request.timeout).max().unwrap_or_default();
+        client.set_request(requester.bucket, longest, requests[0].patience);
         let began = time::now();
         let mut reading = client.read_with_followers(consistency, first, &followers).boxed();
 
         // Until the first query begins, all wait for the same thing, however long that takes.
+        // They may also have begun just before a check, so only a second one shows a slow query.
+        let mut had_begun = false;
         let last = loop {
             match timeout(CHECK_INTERVAL, &mut reading).await {
                 Ok(outcome) => break Some(outcome),
-                Err(_) if followers.have_begun() => break None,
-                Err(_) => {}
+                Err(_) if had_begun => break None,
+                Err(_) => had_begun = followers.have_begun(),
             }
         };
 
@@ -106,6 +112,7 @@ impl<M: StateMachine> NodeExecutor<M> {
         };
         let Some(answers) = followers.end() else {
             let Some(Err(error)) = last else { unreachable!("an answer needs a query to begin") };
+            self.shared.meters.reads.add(requests.len() as u64 - 1);
             let refused = |request: Request| answered(request.number, Err(error.clone()));
             return requests.into_iter().map(refused).collect();
         };

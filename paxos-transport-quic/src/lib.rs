@@ -103,7 +103,7 @@ pub use client::QuicConnector;
 pub use control::{
     Caller, ControlEndpoint, ControlListener, ControlOptions, ControlStream, DialError, SecretInUse,
 };
-pub use credentials::{ClusterCredentials, NotANode};
+pub use credentials::{ClusterCredentials, Holder, NamedSecretError, NotANode, Rights};
 pub use error::{CryptoError, IdentityError, QuicError, RosterError};
 pub use identity::Identity;
 pub use limits::Limits;

@@ -150,6 +150,6 @@ fn run_command(arguments: Vec<OsString>) -> Result<(), Failure> {
         Verb::Supersede { target, clusters } => supersede::run(&target, &clusters),
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::RecoverGroups(arguments) => recover_groups::run(&arguments),
-        Verb::Secret { client } => secret::run(client),
+        Verb::Secret { client, name, read_only } => secret::run(client, name.as_deref(), read_only),
     }
 }

@@ -468,6 +468,12 @@ pub(crate) enum Verb {
         /// Print the secret for remote clients, derived from the cluster's in the environment
         #[arg(long)]
         client: bool,
+        /// Print the secret of the remote client with this name, derived likewise
+        #[arg(long)]
+        name: Option<String>,
+        /// Let that client only query, and follow feeds and watches
+        #[arg(long, requires = "name")]
+        read_only: bool,
     },
     /// Create the first node of a new cluster from a backup
     ///

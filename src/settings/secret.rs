@@ -9,7 +9,7 @@ use std::path::Path;
 
 use paxos_env::fs;
 use paxos_storage::private;
-use paxos_transport_quic::ClusterCredentials;
+use paxos_transport_quic::{ClusterCredentials, Rights};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{SettingsError, address, file, literal};
@@ -81,6 +81,27 @@ impl Secret {
     /// Returns the text of [`Secret::for_clients`], to hand out.
     pub fn text_for_clients(&self) -> String {
         ClusterCredentials::client_secret(self.expose()).expect("any 32 bytes are an Ed25519 key")
+    }
+
+    /// Derives the secret of a client with this name and these rights, which its holder cannot
+    /// change. Nodes need no setting for it, and [`crate::Opener::screen_clients`] sees the name.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless this is the cluster's secret, and the name has 1 to 64 lower-case letters, digits,
+    /// dots, hyphens or underscores.
+    pub fn for_named_client(&self, name: &str, rights: Rights) -> Result<Self, SettingsError> {
+        self.text_for_named_client(name, rights).map(Self)
+    }
+
+    /// Returns the text of [`Secret::for_named_client`], to hand out.
+    pub fn text_for_named_client(
+        &self,
+        name: &str,
+        rights: Rights,
+    ) -> Result<String, SettingsError> {
+        let text = ClusterCredentials::named_secret(self.expose(), name, rights);
+        text.map_err(|error| SettingsError::new(error.to_string()))
     }
 
     /// Returns why the text is probably not the intended secret. Blocks on the disk.

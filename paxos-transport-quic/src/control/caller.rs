@@ -6,7 +6,7 @@ use rustls::pki_types::CertificateDer;
 use crate::bind;
 use crate::certificate::Chain;
 use crate::clock::unix_now;
-use crate::credentials::{ClusterCredentials, NotANode};
+use crate::credentials::{ClusterCredentials, Holder, NotANode};
 use crate::pin::pin_of;
 
 /// The authenticated process at the other end of a [`crate::ControlStream`].
@@ -43,9 +43,14 @@ impl Caller {
     pub fn has_only_previous_secret(&self) -> bool {
         self.credentials.has_previous_secret()
             && !matches!(
-                self.credentials.policy().verify_caller(self.chain(), unix_now()),
-                Ok(true)
+                self.credentials.policy().identify(self.chain(), unix_now()),
+                Ok(Holder { is_node: true, .. })
             )
+    }
+
+    /// Returns its name and rights, or `None` if its credentials are no longer accepted.
+    pub fn holder(&self) -> Option<Holder> {
+        self.credentials.identify(self.chain(), unix_now()).ok()
     }
 
     fn chain(&self) -> Chain<'_> {

@@ -1,14 +1,19 @@
 //! The credentials of control connections: a shared secret, or certificates from an authority.
 
+mod named;
 mod policy;
 mod secret;
 
 use core::fmt;
 use std::sync::Arc;
 
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
+use self::named::Grant;
+pub use self::named::{NamedSecretError, Rights};
+pub use self::policy::Holder;
 use self::policy::Policy;
 use crate::certificate::{Chain, Rejection};
 use crate::clock::unix_now;
@@ -50,13 +55,27 @@ impl ClusterCredentials {
     /// The secret must be random: anyone who can reach a node can test guesses offline.
     pub fn from_secret(secret: &[u8], key: &Identity) -> Result<Self, IdentityError> {
         let certificates = secret::certify(secret, &key.key_pair()).map_err(identity::generate)?;
-        Self::from_derived(&certificates.concat(), key)
+        let credentials = Self::from_derived(&certificates.concat(), key);
+        if credentials.is_err() && secret.starts_with(named::PREFIX.as_bytes()) {
+            let what = "the named secret was changed or cut short; derive it again".to_owned();
+            return Err(IdentityError::Certificate { what });
+        }
+        credentials
     }
 
     /// Derives a secret with which [`ClusterCredentials::from_secret`] gives the credentials of a
     /// client. Its holder can neither act as a node nor compute `secret`.
     pub fn client_secret(secret: &[u8]) -> Result<String, IdentityError> {
         secret::client_secret(secret).map_err(identity::generate)
+    }
+
+    /// Like [`ClusterCredentials::client_secret`], for a client with this name and these rights.
+    pub fn named_secret(
+        secret: &[u8],
+        name: &str,
+        rights: Rights,
+    ) -> Result<String, NamedSecretError> {
+        named::derive(secret, Grant { name, rights })
     }
 
     /// Returns the certificates that [`ClusterCredentials::from_secret`] derived, which hold
@@ -72,8 +91,11 @@ impl ClusterCredentials {
         let root = |index: usize| {
             authority::roots_of(certificates.get(index).cloned().into_iter().collect())
         };
-        // Certificates that release 0.1.2 has stored have no authority for clients.
-        let policy = Policy::Secret { nodes: root(0)?, clients: root(2)? };
+        // Certificates that release 0.1.2 has stored have no authority for clients. A named client
+        // has its own in that place, which counts only through its grant.
+        let is_named = certificates.get(2).and_then(named::uri_of).is_some();
+        let clients = if is_named { RootCertStore::empty() } else { root(2)? };
+        let policy = Policy::Secret { nodes: root(0)?, clients };
 
         let identity = key.clone().with_certificates(pem)?;
         Self::checked(identity, policy, Some(pem.into()))
@@ -97,7 +119,7 @@ impl ClusterCredentials {
         policy: Policy,
         derived: Option<Arc<str>>,
     ) -> Result<Self, IdentityError> {
-        let verified = policy.verify_caller(own_chain(&identity.certificates()), unix_now());
+        let verified = policy.identify(own_chain(&identity.certificates()), unix_now());
         verified.map_err(|why| IdentityError::Certificate { what: why.to_string() })?;
 
         let accepted = Accepted { policy: Arc::new(policy), includes_previous: false };
@@ -205,7 +227,12 @@ impl ClusterCredentials {
     /// Checks the certificate of a process that dialled this one, and returns whether it is a
     /// node's.
     pub(crate) fn verify_caller(&self, chain: Chain<'_>, now: UnixTime) -> Result<bool, Rejection> {
-        self.verify(|policy| policy.verify_caller(chain, now))
+        self.identify(chain, now).map(|holder| holder.is_node)
+    }
+
+    /// Like [`ClusterCredentials::verify_caller`], with the caller's name and rights.
+    pub(crate) fn identify(&self, chain: Chain<'_>, now: UnixTime) -> Result<Holder, Rejection> {
+        self.verify(|policy| policy.identify(chain, now))
     }
 
     /// Checks the certificate of the node that was dialled at `host`.

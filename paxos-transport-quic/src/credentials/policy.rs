@@ -4,7 +4,7 @@
 //!
 //! - Only a certificate for the key that signed the handshake counts.
 //! - With a secret, the authority decides the role, never the certificate's content: a client issues
-//!   its own.
+//!   its own. Likewise only the authority's signed grant decides its name and rights.
 
 use core::iter::once;
 
@@ -12,6 +12,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::KeyUsage;
 
+use super::named::{Grant, Rights};
 use crate::certificate::{Chain, Rejection};
 use crate::pin::pin_of;
 use crate::{authority, names};
@@ -24,6 +25,18 @@ const SERVER_AUTH: (KeyUsage, &str) = (KeyUsage::server_auth(), "serverAuth");
 const CLIENT_AUTH: (KeyUsage, &str) = (KeyUsage::client_auth(), "clientAuth");
 /// The most certificates that are looked at: three each of the current and the previous secret.
 const DERIVED_CERTIFICATES_MAX: usize = 6;
+
+/// What a process's credentials say about it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(hidden)]
+pub struct Holder {
+    /// Whether they are a node's.
+    pub is_node: bool,
+    /// The name in a named secret, or a certificate's first DNS name.
+    pub name: Option<String>,
+    /// What it may do as a client.
+    pub rights: Rights,
+}
 
 /// The certificates that one secret or one set of authorities admits.
 #[derive(Clone)]
@@ -55,9 +68,9 @@ impl Policy {
         host: Option<&str>,
     ) -> Result<(), Rejection> {
         match self {
-            Self::Secret { nodes, clients } => verify_derived(nodes, chain, now).map_err(|why| {
-                let as_client = verify_derived(clients, chain, now);
-                as_client.map_or(why, |()| Rejection::Other(CLIENT_SECRET.to_owned()))
+            Self::Secret { nodes, .. } => verify_derived(nodes, chain, now).map_err(|why| {
+                let as_client = self.identify(chain, now);
+                as_client.map_or(why, |_| Rejection::Other(CLIENT_SECRET.to_owned()))
             }),
             Self::Authority { roots, member_names, .. } => {
                 authority::verify(roots, chain, now, SERVER_AUTH)?;
@@ -67,23 +80,42 @@ impl Policy {
         }
     }
 
-    /// Checks that a certificate is a node's or a client's, and returns whether it is a node's.
-    pub(crate) fn verify_caller(&self, chain: Chain<'_>, now: UnixTime) -> Result<bool, Rejection> {
+    /// Checks that a certificate is a node's or a client's, and returns whose it is.
+    pub(crate) fn identify(&self, chain: Chain<'_>, now: UnixTime) -> Result<Holder, Rejection> {
+        let unrestricted = |is_node, name| Holder { is_node, name, rights: Rights::ReadWrite };
         match self {
-            Self::Secret { nodes, .. } if verify_derived(nodes, chain, now).is_ok() => Ok(true),
-            Self::Secret { clients, .. } => verify_derived(clients, chain, now).map(|()| false),
+            Self::Secret { nodes, .. } if verify_derived(nodes, chain, now).is_ok() => {
+                Ok(unrestricted(true, None))
+            }
+            // The name comes first, so that a client can show its former secret to older nodes.
+            Self::Secret { nodes, clients } => match named_holder(nodes, chain, now) {
+                Some(holder) => Ok(holder),
+                None => verify_derived(clients, chain, now).map(|()| unrestricted(false, None)),
+            },
             Self::Authority { roots, member_names, client_names } => {
+                let name = || names::as_written(chain.0).into_iter().next();
                 match authority::verify(roots, chain, now, SERVER_AUTH) {
                     Ok(_) if names::check_allowed(chain.0, member_names, "member").is_ok() => {
-                        return Ok(true);
+                        return Ok(unrestricted(true, name()));
                     }
                     Err(Rejection::Usage(_)) => authority::verify(roots, chain, now, CLIENT_AUTH)?,
                     verified => verified?,
                 };
-                names::check_allowed(chain.0, client_names, "member or client").map(|()| false)
+                names::check_allowed(chain.0, client_names, "member or client")?;
+                Ok(unrestricted(false, name()))
             }
         }
     }
+}
+
+/// Returns the holder, if the chain has an authority that has a grant and has certified its key.
+fn named_holder(nodes: &RootCertStore, chain: Chain<'_>, now: UnixTime) -> Option<Holder> {
+    chain.1.iter().take(DERIVED_CERTIFICATES_MAX - 1).find_map(|issuer| {
+        let Grant { name, rights } = Grant::of(issuer, nodes)?;
+        let roots = authority::roots_of(vec![issuer.clone().into_owned()]).ok()?;
+        verify_derived(&roots, chain, now).ok()?;
+        Some(Holder { is_node: false, name: Some(name.to_owned()), rights })
+    })
 }
 
 /// Checks that `roots` directly certified the key of the first certificate, in that certificate or
@@ -111,6 +143,30 @@ fn verify_derived(
 mod tests {
     use super::*;
     use crate::{ClusterCredentials, Identity};
+
+    #[test]
+    fn certificate_is_known_by_its_first_dns_name() {
+        let mut issuer = rcgen::CertificateParams::default();
+        issuer.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let issuer =
+            rcgen::CertifiedIssuer::self_signed(issuer, rcgen::KeyPair::generate().unwrap())
+                .unwrap();
+        let roots = authority::roots_of(vec![issuer.der().clone()]).unwrap();
+        let policy =
+            Policy::Authority { roots, member_names: Vec::new(), client_names: Vec::new() };
+
+        for (names, expected) in
+            [(&["10.0.0.1", "Edge.svc", "web.svc"][..], Some("edge.svc")), (&["10.0.0.1"], None)]
+        {
+            let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+            let mut client = rcgen::CertificateParams::new(names).unwrap();
+            client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+            let client = client.signed_by(&rcgen::KeyPair::generate().unwrap(), &issuer).unwrap();
+
+            let holder = policy.identify((client.der(), &[]), UnixTime::now()).unwrap();
+            assert_eq!((holder.is_node, holder.name.as_deref()), (false, expected));
+        }
+    }
 
     #[test]
     fn certificate_for_another_key_grants_nothing() {

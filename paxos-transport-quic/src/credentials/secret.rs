@@ -8,23 +8,24 @@
 //! first, so its holder can recognize a node but cannot pass for one.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
 };
 use ring::hkdf::{HKDF_SHA256, Salt};
 
+use super::named::NamedSecret;
 use crate::ed25519::key_of;
 
 const SALT: &[u8] = b"multi-paxos shared secret";
-const INFO: &[u8] = b"certificate authority 1";
+pub(super) const INFO: &[u8] = b"certificate authority 1";
 const AUTHORITY_NAME: &str = "multi-paxos shared secret";
 const CLIENT_INFO: &[u8] = b"client authority 1";
 const CLIENT_AUTHORITY_NAME: &str = "multi-paxos client secret";
-const CLIENT_PREFIX: &str = "paxos-client-";
+pub(super) const CLIENT_PREFIX: &str = "paxos-client-";
 const HOLDER_NAME: &str = "control.paxos.internal";
 
 /// An Ed25519 public key.
-struct PublicKey(Vec<u8>);
+pub(super) struct PublicKey(pub(super) Vec<u8>);
 
 impl PublicKeyData for PublicKey {
     fn der_bytes(&self) -> &[u8] {
@@ -39,26 +40,51 @@ impl PublicKeyData for PublicKey {
 /// Returns three certificates in PEM: the nodes' authority's, one for `key`, and the clients'
 /// authority's. None expires in practice. For a client secret, the clients' authority signs them.
 pub(super) fn certify(secret: &[u8], key: &KeyPair) -> Result<[String; 3], rcgen::Error> {
+    if let Some(named) = NamedSecret::parse(secret) {
+        return named.certify(key);
+    }
+
     let (client_seed, node_key) = client_parts(secret)?;
     let issuer = match parse_client_secret(secret) {
         Some(_) => Issuer::new(authority(CLIENT_AUTHORITY_NAME), key_of(&client_seed)?),
         None => Issuer::new(authority(AUTHORITY_NAME), key_of(&seed(secret, INFO))?),
     };
 
-    // Only the name and the key of a trust anchor count, not its signature.
-    let node_root = authority(AUTHORITY_NAME).signed_by(&node_key, &issuer)?;
-    let holder = CertificateParams::new(vec![HOLDER_NAME.into()])?.signed_by(key, &issuer)?;
     // Self-signed, so that no chain leads from a client to the nodes' authority.
     let client_root = authority(CLIENT_AUTHORITY_NAME).self_signed(&key_of(&client_seed)?)?;
+    chain(key, &issuer, &node_key, &client_root)
+}
+
+/// Returns the result of [`certify`], in which `issuer` certifies `key`.
+pub(super) fn chain(
+    key: &KeyPair,
+    issuer: &Issuer<'_, KeyPair>,
+    node_key: &PublicKey,
+    client_root: &Certificate,
+) -> Result<[String; 3], rcgen::Error> {
+    // Only the name and the key of a trust anchor count, not its signature.
+    let node_root = authority(AUTHORITY_NAME).signed_by(node_key, issuer)?;
+    let holder = CertificateParams::new(vec![HOLDER_NAME.into()])?.signed_by(key, issuer)?;
     Ok([node_root.pem(), holder.pem(), client_root.pem()])
 }
 
-/// Returns the client secret that belongs to `secret`, which may be that client secret itself.
+/// Returns the client secret that belongs to `secret`. That of any client's secret is itself.
 pub(super) fn client_secret(secret: &[u8]) -> Result<String, rcgen::Error> {
+    if NamedSecret::parse(secret).is_some() {
+        return Ok(String::from_utf8_lossy(secret).into_owned());
+    }
+
     let (client_seed, node_key) = client_parts(secret)?;
-    let digits: Vec<_> =
-        client_seed.iter().chain(&node_key.0).map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!("{CLIENT_PREFIX}{}", digits.concat()))
+    Ok(format!("{CLIENT_PREFIX}{}{}", to_hex(&client_seed), to_hex(&node_key.0)))
+}
+
+pub(super) fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+pub(super) fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
+    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+    digits.chunks(2).map(byte).collect()
 }
 
 /// Returns the seed of the clients' authority and the key of the nodes', from either kind of secret.
@@ -72,13 +98,12 @@ fn client_parts(secret: &[u8]) -> Result<([u8; 32], PublicKey), rcgen::Error> {
 
 fn parse_client_secret(secret: &[u8]) -> Option<([u8; 32], PublicKey)> {
     let digits = secret.strip_prefix(CLIENT_PREFIX.as_bytes()).filter(|rest| rest.len() == 128)?;
-    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Vec<u8> = digits.chunks(2).map(byte).collect::<Option<_>>()?;
+    let bytes = from_hex(digits)?;
     let (client_seed, node_key) = bytes.split_first_chunk()?;
     Some((*client_seed, PublicKey(node_key.to_vec())))
 }
 
-fn authority(name: &str) -> CertificateParams {
+pub(super) fn authority(name: &str) -> CertificateParams {
     let mut authority = CertificateParams::default();
     authority.distinguished_name.push(DnType::CommonName, name);
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -86,7 +111,7 @@ fn authority(name: &str) -> CertificateParams {
     authority
 }
 
-fn seed(secret: &[u8], info: &[u8]) -> [u8; 32] {
+pub(super) fn seed(secret: &[u8], info: &[u8]) -> [u8; 32] {
     let mut seed = [0; 32];
     let extracted = Salt::new(HKDF_SHA256, SALT).extract(secret);
     let expanded = extracted.expand(&[info], HKDF_SHA256).and_then(|okm| okm.fill(&mut seed));

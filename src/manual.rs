@@ -27,6 +27,9 @@ mod process {}
 #[doc = include_str!("../docs/releases.md")]
 mod releases {}
 
+#[doc = include_str!("../docs/security.md")]
+mod security {}
+
 #[doc = include_str!("../docs/state-machines.md")]
 mod state_machines {}
 

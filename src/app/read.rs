@@ -121,10 +121,7 @@ impl<A> Read<A> {
         match &self.0 {
             Source::Local(read) => read.run(state),
             Source::Remote(ByteString(query)) => match &query[..] {
-                [WITH_SLOT, query @ ..] => {
-                    let answer = Answer::of(queries.answer(state, query));
-                    Answer::new(cbor::encode_one_way(&(slot.number(), answer)))
-                }
+                [WITH_SLOT, query @ ..] => Answer::of(queries.answer(state, query)).with_slot(slot),
                 query => Answer::of(queries.answer(state, query)),
             },
         }
@@ -229,6 +226,11 @@ impl Answer {
         Self { encoded: encoded.map(ByteString).map_err(Box::new), digest: None }
     }
 
+    /// Returns the answer to the same query [with its slot](Read::with_slot).
+    fn with_slot(self, slot: Slot) -> Self {
+        Self::new(cbor::encode_one_way(&(slot.number(), self)))
+    }
+
     fn failure(&self) -> Option<&Failure> {
         self.encoded.as_ref().err().map(Box::as_ref)
     }
@@ -266,6 +268,16 @@ impl fmt::Debug for Answer {
 /// Answers a query's value. It also takes the names of the fields that the release has removed.
 type Handler<A> = fn(&A, &[u8], &[&str]) -> Result<Bytes, Failure>;
 
+/// Like a [`Handler`], but only decodes the value.
+type Decoder = fn(&[u8], &[&str]) -> Result<Box<dyn Any>, Failure>;
+
+fn decode_as<Q: Serialize + DeserializeOwned>(
+    value: &[u8],
+    removed: &[&str],
+) -> Result<Q, Failure> {
+    query::decode(value, removed).map_err(|error| Failure::Unread(error.to_string()))
+}
+
 /// The [`Query`] types that a node answers. More can be added while the node runs.
 pub(crate) struct QueryHandler<A>(Arc<RwLock<ServedTypes<A>>>);
 
@@ -274,6 +286,7 @@ type ServedTypes<A> = Vec<(QueryType, Served<A>)>;
 struct Served<A> {
     id: TypeId,
     handler: Handler<A>,
+    decoder: Decoder,
     removed: &'static [&'static str],
 }
 
@@ -285,19 +298,41 @@ impl<A> QueryHandler<A> {
     /// Answers the remote queries that have the name of `Q`, and ignores their `removed` fields.
     pub(crate) fn add<Q: Query<A>>(&self, removed: &'static [&'static str]) {
         let handler: Handler<A> = |state, value, removed| {
-            let query = query::decode::<Q>(value, removed);
-            let query = query.map_err(|error| Failure::Unread(error.to_string()))?;
-            Ok(Cbor.encode_short_lived(&query.answer(state))?)
+            Ok(Cbor.encode_short_lived(&decode_as::<Q>(value, removed)?.answer(state))?)
         };
+        let decoder: Decoder = |value, removed| Ok(Box::new(decode_as::<Q>(value, removed)?));
         let id = TypeId::of::<Q>();
 
         let mut all = self.0.write();
         if all.iter().all(|(_, served)| served.id != id) {
-            all.push((QueryType::of::<Q>(), Served { id, handler, removed }));
+            all.push((QueryType::of::<Q>(), Served { id, handler, decoder, removed }));
+        }
+    }
+
+    /// Returns a remote read as the [`Query`] that would answer it, or else the answer that says why
+    /// none would.
+    pub(crate) fn decode(&self, read: &Read<A>) -> Result<Box<dyn Any>, Answer> {
+        let Source::Remote(ByteString(bytes)) = &read.0 else { unreachable!("it was received") };
+        let decode = |query| {
+            let decoded = self.select(query);
+            let decoded =
+                decoded.and_then(|(served, value)| (served.decoder)(value, served.removed));
+            decoded.map_err(|failure| Answer::of(Err(failure)))
+        };
+        match &bytes[..] {
+            [WITH_SLOT, query @ ..] => decode(query).map_err(|answer| answer.with_slot(Slot::ZERO)),
+            query => decode(query),
         }
     }
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Bytes, Failure> {
+        let (served, value) = self.select(query)?;
+        (served.handler)(state, value, served.removed)
+    }
+
+    /// Returns the query's type and value. It keeps no lock, because a slow query must not keep the
+    /// program from adding a type.
+    fn select<'a>(&self, query: &'a [u8]) -> Result<(Served<A>, &'a [u8]), Failure> {
         let all = self.0.read();
         if all.is_empty() {
             let unset = "this node answers no remote queries; give it a `paxos::app::Query` type \
@@ -306,11 +341,9 @@ impl<A> QueryHandler<A> {
         }
 
         let selected = query::select(&all, query);
-        let (&Served { handler, removed, .. }, value) =
+        let (served, value) =
             selected.map_err(|unmatched| Failure::Unread(unmatched.to_string()))?;
-        // A slow query must not keep the program from adding a type.
-        drop(all);
-        handler(state, value, removed)
+        Ok((Served { ..*served }, value))
     }
 }
 

@@ -34,6 +34,7 @@ mod membership;
 mod protocol;
 mod reporter;
 mod routing;
+pub mod screen;
 mod server;
 mod state;
 mod survey;
@@ -67,6 +68,8 @@ pub use self::handles::service::Service;
 pub use self::leading::{LeaderTask, Leading};
 pub use self::lineage::supersede::supersede;
 pub use self::protocol::gossip_table::LOAD_BYTES_MAX;
+#[cfg(feature = "tables")]
+pub(crate) use self::routing::WatchPages;
 use self::routing::connector;
 pub use self::routing::{
     AppType, Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,

@@ -24,6 +24,7 @@ use crate::low_level::remote::server::executor::{Executor, NodeExecutor, QueryCo
 use crate::operations::admin::Handler;
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{Groups, auto_raise, first_level};
+use crate::service::screen::decode::{self, CommandScreen, QueryDecoder};
 use crate::service::types::{AppType, GroupType};
 use crate::settings::{Codec, Settings};
 use crate::types::codec::{Cbor, Postcard};
@@ -81,6 +82,7 @@ pub(crate) struct Kind {
     pub(crate) is_on_disk: bool,
     /// Returns the executor of routed requests for a node of this kind.
     pub(crate) executor: fn(&Kinds, &dyn AnyNode) -> Box<dyn Executor>,
+    pub(crate) screen_commands: CommandScreen,
     has_own_codec: Arc<AtomicBool>,
     start: Start,
 }
@@ -115,8 +117,13 @@ pub struct Kinds {
     query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     /// The [`QueryCodec`] of each type of state machine that serves queries.
     query_codecs: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+    /// The same for the screen of clients, by the type of [`Node`].
+    pub(crate) query_decoders: BTreeMap<TypeId, QueryDecoder>,
     /// The change feed of each type of [`Node`] that serves one.
     pub(crate) feeds: BTreeMap<TypeId, Selection>,
+    /// The memory for recent changes that all tables of the node share. Only they know its type.
+    #[cfg(feature = "tables")]
+    pub(crate) recent_changes: std::sync::OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl fmt::Debug for Kinds {
@@ -241,6 +248,8 @@ impl Kinds {
         M: StateMachine<Query: DeserializeOwned, Answer: Serialize>,
     {
         self.query_codecs.insert(TypeId::of::<M>(), Box::new(QueryCodec::<M>::new()));
+        let decoder = self.query_decoders.entry(TypeId::of::<Node<M>>());
+        decoder.or_insert_with(QueryDecoder::of_machine::<M>);
         self
     }
 
@@ -281,7 +290,12 @@ impl Kinds {
     pub(crate) fn query_handler<A: AppType>(&mut self) -> QueryHandler<A::State> {
         let handler = self.query_handlers.entry(TypeId::of::<A>());
         let handler = handler.or_insert_with(|| Box::new(QueryHandler::<A::State>::new()));
-        handler.downcast_ref().cloned().expect("handlers are stored by their type")
+        let handler: &QueryHandler<_> =
+            handler.downcast_ref().expect("handlers are stored by their type");
+
+        let decoder = QueryDecoder::of_app(handler.clone());
+        self.query_decoders.insert(TypeId::of::<Node<A::Machine>>(), decoder);
+        handler.clone()
     }
 
     pub(crate) fn query_codec<M: StateMachine>(&self) -> Option<&Arc<QueryCodec<M>>> {
@@ -325,6 +339,7 @@ impl Kinds {
             is_internal: self.by_name.get(kind).is_some_and(|earlier| earlier.is_internal),
             is_on_disk: false,
             executor: executor::<M>,
+            screen_commands: decode::screen_commands::<M>,
             has_own_codec,
             start: Box::new(erased),
         };

@@ -10,6 +10,7 @@ use crate::low_level::node::command_stream::CommandStream;
 use crate::service::error::ServiceError;
 use crate::service::handles::service::Service;
 use crate::service::routing::{AppType, Changes, Group, SessionToken};
+use crate::service::screen::decode::QueryDecoder;
 use crate::types::error::ClientError;
 use crate::types::machine::StateMachine as _;
 use crate::types::request::Consistency;
@@ -52,7 +53,9 @@ impl<A: AppType> Deref for AppNode<A> {
 }
 
 impl<A: AppType> AppNode<A> {
+    /// Call it before the service serves clients, so that the screen sees their queries by type.
     pub(crate) fn new(service: Service<A::Machine>, queries: QueryHandler<A::State>) -> Self {
+        service.parts.routing.main_queries.get_or_init(|| QueryDecoder::of_app(queries.clone()));
         Self { group: Group::main(&service.parts.routing), service, queries }
     }
 

@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use paxos_core::ids::GroupId;
+
 use crate::app::{App, Replicated};
 use crate::service::directory::state_dir::StateDir;
 use crate::service::error::ServiceError;
@@ -11,7 +13,9 @@ use crate::service::groups::launch::{Launch, Main};
 use crate::service::handles::app_node::AppNode;
 use crate::service::handles::host_service::HostService;
 use crate::service::handles::service::Service;
-use crate::service::lifecycle::runner;
+use crate::service::lifecycle::runner::{self, AbortOnDrop};
+use crate::service::screen::{Caller, Request, ScreenFunction};
+use crate::service::server::Parts;
 use crate::settings::Settings;
 use crate::types::machine::StateMachine;
 
@@ -49,13 +53,14 @@ use crate::types::machine::StateMachine;
 #[must_use = "nothing starts until `app`, `machine`, `on_disk` or `host` is called"]
 pub struct Opener {
     pub(crate) settings: Settings,
-    kinds: Kinds,
+    pub(crate) kinds: Kinds,
+    screen: Option<ScreenFunction>,
 }
 
 impl Opener {
     /// Begins a node that creates no groups.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, kinds: Kinds::new() }
+        Self { settings, kinds: Kinds::new(), screen: None }
     }
 
     /// Sets the kinds of the groups that the program creates, through [`Service::host`].
@@ -64,6 +69,32 @@ impl Opener {
     /// created once all members have them, and from then on no member starts without kinds.
     pub fn kinds(self, kinds: Kinds) -> Self {
         Self { kinds, ..self }
+    }
+
+    /// Sets a function that sees each [request](Request) of a remote client, in any group, before it
+    /// runs. An error refuses the request, and the client gets its text in
+    /// [`Rejection::GroupRefused`](crate::Rejection::GroupRefused). The function can also change a
+    /// command, for example to put the caller's name into it.
+    ///
+    /// Give it to every node. It runs on the one that the client is linked to, for each attempt, and
+    /// must not block. The node's own handles and timers bypass it. docs/security.md has an example.
+    pub fn screen_clients(
+        self,
+        screen: impl Fn(&Caller, GroupId, Request<'_>) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        Self { screen: Some(ScreenFunction(Box::new(screen))), ..self }
+    }
+
+    async fn start(
+        self,
+        launch: impl FnOnce(Kinds) -> Launch,
+    ) -> Result<(Arc<Parts>, AbortOnDrop), ServiceError> {
+        let (parts, runner) = runner::start(self.settings, launch(self.kinds)).await?;
+        // No client is served before the caller has the handle, so none gets past the function.
+        if let Some(screen) = self.screen {
+            parts.routing.screen.function.get_or_init(|| screen);
+        }
+        Ok((parts, runner))
     }
 
     /// Starts a replica of `state`, as [`open`](crate::open) does.
@@ -75,9 +106,9 @@ impl Opener {
         let machine = Replicated::new(state).drop_fields(&self.settings.drop_fields);
         let queries = machine.queries();
 
-        let service = self.machine(machine).await?;
-        service.serve_clients();
-        Ok(AppNode::new(service, queries))
+        let node = AppNode::new(self.machine(machine).await?, queries);
+        node.serve_clients();
+        Ok(node)
     }
 
     /// Starts a replica of `machine`. Remote clients are refused until [`Service::serve_clients`]
@@ -87,8 +118,8 @@ impl Opener {
     ///
     /// As [`open`](crate::open).
     pub async fn machine<M: StateMachine>(self, machine: M) -> Result<Service<M>, ServiceError> {
-        let launch = Launch::with_main(Main::Given(machine), self.kinds);
-        let (parts, runner) = runner::start(self.settings, launch).await?;
+        let (parts, runner) =
+            self.start(|kinds| Launch::with_main(Main::Given(machine), kinds)).await?;
         Ok(Service::new(parts, runner))
     }
 
@@ -107,8 +138,8 @@ impl Opener {
         self,
         open: impl Fn(&StateDir) -> io::Result<M> + Send + Sync + 'static,
     ) -> Result<Service<M>, ServiceError> {
-        let launch = Launch::with_main(Main::OnDisk(Arc::new(open)), self.kinds);
-        let (parts, runner) = runner::start(self.settings, launch).await?;
+        let (parts, runner) =
+            self.start(|kinds| Launch::with_main(Main::OnDisk(Arc::new(open)), kinds)).await?;
         Ok(Service::new(parts, runner))
     }
 
@@ -118,8 +149,7 @@ impl Opener {
     ///
     /// As [`open`](crate::open), and if the directory holds a main group.
     pub async fn host(self) -> Result<HostService, ServiceError> {
-        let launch = Launch::without_main(self.kinds);
-        let (parts, runner) = runner::start(self.settings, launch).await?;
+        let (parts, runner) = self.start(Launch::without_main).await?;
         Ok(HostService { parts, _runner: Arc::new(runner) })
     }
 }

@@ -5,7 +5,8 @@
 //! - Only a holder of a member's credentials is answered.
 //! - No such request names a file or a URL, returns the application's data, or gives any of it up.
 //!   Only an error, in health or from a trial of migrations, may quote a row.
-//! - A change is logged with its caller before it is carried out. So is a request that is not admitted.
+//! - A change is logged with its caller before it is carried out. So is a request that is not admitted,
+//!   but a client's only at a limited rate.
 
 use paxos_core::port::ClientLink;
 use paxos_core::text::format_pin;
@@ -13,6 +14,7 @@ use paxos_transport_quic::Caller;
 
 use crate::operations::admin::{DecommissionStep, Request};
 use crate::service::error::OperationError;
+use crate::service::screen::Screen;
 use crate::service::state::State;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -78,11 +80,15 @@ pub(super) fn check_caller(state: &State, caller: &Caller) -> Result<(), Operati
 /// Returns the request in `text`, if the caller may make it.
 pub(super) fn admit(
     state: &State,
+    screen: &Screen,
     caller: &Caller,
     link: &dyn ClientLink,
     text: &str,
 ) -> Result<Request, OperationError> {
     authorize(state, caller, link, text).inspect_err(|error| {
+        if check_caller(state, caller).is_err() && screen.count_refusal().is_none() {
+            return;
+        }
         let key = link.key().as_ref().map(format_pin);
         // Not the arguments, because a URL may contain a password.
         let verb = Request::from_line(text.as_bytes()).map_or("unknown", |request| request.verb());

@@ -17,7 +17,7 @@ use super::outcome::Check;
 use super::plan::Action;
 use super::site::Site;
 use super::world::{Detour, Process};
-use crate::settings::Settings;
+use crate::settings::{Credentials, Rights, Settings};
 use crate::sim::{Rng, digest_of};
 use crate::types::error::ClientError;
 
@@ -31,6 +31,9 @@ const READS: u32 = 250;
 
 /// On tables, one command in this many comes with another that panics.
 const COMMANDS_PER_PANIC: u64 = 61;
+
+/// One remote client in this many has a read-only secret.
+const CLIENTS_PER_READ_ONLY: u64 = 4;
 
 /// Returns the groups that a node knows of.
 pub(super) fn groups_of(site: &Site, node: &Node) -> Vec<GroupId> {
@@ -215,10 +218,19 @@ pub(super) async fn run_local(site: &Site, mut rng: Rng) {
     }
 }
 
+fn make_read_only(settings: &mut Settings) {
+    let current = settings.credentials.iter_mut().filter_map(|credentials| {
+        if let Credentials::Secret(secret) = credentials { Some(secret) } else { None }
+    });
+    for secret in current.chain(&mut settings.previous_secret) {
+        *secret = secret.for_named_client("edge", Rights::ReadOnly).expect("it is the cluster's");
+    }
+}
+
 /// Uses one group through a remote client, and connects again after some of its failures.
-/// Some of the clients reach only one node.
+/// Some of the clients reach only one node, and some may only read.
 pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
-    loop {
+    for round in 1..=u64::MAX {
         sleep(PAUSE_MAX * 4).await;
         let groups = groups_of(site, site.contact(&mut rng));
         if groups.is_empty() {
@@ -233,6 +245,10 @@ pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
             settings =
                 settings.carrier(Detour(move |to: SocketAddr| (to.ip() == open).then_some(to)));
         }
+        let is_read_only = round.is_multiple_of(CLIENTS_PER_READ_ONLY);
+        if is_read_only {
+            make_read_only(&mut settings);
+        }
         let Some(client) = connect(site, group, settings).await else { continue };
 
         loop {
@@ -242,7 +258,12 @@ pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
                     send_remote(site, &*client, group, Call::Command(panicking), None).await;
             }
 
+            let is_forbidden = is_read_only && command.is_some();
             let result = send_remote(site, &*client, group, command.into(), None).await;
+            // The history checks that a rejected command is never applied.
+            if is_forbidden && !matches!(result, Err(ClientError::Rejected(_))) {
+                site.check(Err(Check::Writes.broken("a read-only client may have written", group)));
+            }
             if result.is_err() && rng.chance(500) {
                 break;
             }

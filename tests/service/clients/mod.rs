@@ -6,6 +6,7 @@ mod feeds;
 mod own_log;
 mod queries;
 mod request_events;
+mod rights;
 mod spans;
 mod tokens;
 mod waiting;

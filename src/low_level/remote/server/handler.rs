@@ -29,7 +29,6 @@ use crate::types::error::{ClientError, Rejection};
 /// The state shared by all links of one server.
 pub(crate) struct Server {
     pub(crate) identity: node::NodeIdentity,
-    pub(crate) executor: Arc<dyn Executor>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) options: ServeOptions,
@@ -46,13 +45,13 @@ impl<'a, F: Future<Output = (u64, Outcome)>> Running<'a, F> {
     fn runner_for(
         &mut self,
         request: &Request,
-        server: &'a Server,
+        executor: &'a dyn Executor,
     ) -> Option<&mut (dyn Runner + 'a)> {
         if request.group.is_some() || matches!(request.operation, Operation::Open(..)) {
             return None;
         }
         if self.runner.is_none() {
-            self.runner = server.executor.runner();
+            self.runner = executor.runner();
         }
         self.runner.as_deref_mut()
     }
@@ -77,8 +76,13 @@ enum End {
 }
 
 /// Serves one link until it ends, then closes it.
-pub(crate) async fn serve_link(mut link: Box<dyn ClientLink>, quota: Quota, server: Arc<Server>) {
-    match run_link(&mut *link, &server).await {
+pub(crate) async fn serve_link(
+    mut link: Box<dyn ClientLink>,
+    executor: Arc<dyn Executor>,
+    quota: Quota,
+    server: Arc<Server>,
+) {
+    match run_link(&mut *link, &*executor, &server).await {
         End::Gone => {}
         End::Stopped => link.close("the node has stopped"),
         End::Cut(reason) => {
@@ -99,11 +103,11 @@ enum Event {
 }
 
 /// Runs the event loop of one link.
-async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
+async fn run_link(link: &mut dyn ClientLink, executor: &dyn Executor, server: &Server) -> End {
     // Each link gets its own fair share of the node's queue, so it cannot starve the others.
     let bucket = server.shared.next_bucket();
     let link_number = server.counts.accepted.fetch_add(1, Ordering::Relaxed);
-    let mut conn = ServerConn::new(server.welcome(), server.limits());
+    let mut conn = ServerConn::new(server.welcome(executor.can_route()), server.limits());
     let mut running = Running { runner: None, others: FutureSet::new() };
     let mut buffer = vec![0; READ_BYTES];
     let mut stops = server.shared.watch_stop();
@@ -126,9 +130,9 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             request.timeout = request.timeout.min(server.options.timeout_max);
             let requester =
                 Requester { bucket, link: link_number, removes_defaults: conn.removes_defaults };
-            match running.runner_for(&request, server) {
+            match running.runner_for(&request, executor) {
                 Some(runner) => runner.push(request, requester),
-                None => running.others.push(server.answer(request, requester, key)),
+                None => running.others.push(server.answer(executor, request, requester, key)),
             }
         }
 
@@ -205,7 +209,7 @@ async fn wait_until(limit: Option<Instant>) {
 }
 
 impl Server {
-    fn welcome(&self) -> Welcome {
+    fn welcome(&self, can_route: bool) -> Welcome {
         let leader = self.shared.events().leader.map(Ballot::leader);
         let frame_max = self.shared.command_bytes_max.saturating_add(HEAD_BYTES);
         Welcome {
@@ -215,8 +219,8 @@ impl Server {
             requests_max: u32::try_from(self.options.requests_max).unwrap_or(u32::MAX),
             replica: self.identity.replica,
             leader,
-            can_route: self.executor.can_route(),
-            has_feeds: self.executor.can_route(),
+            can_route,
+            has_feeds: can_route,
             is_outdated: false,
         }
     }
@@ -231,6 +235,7 @@ impl Server {
 
     async fn answer(
         &self,
+        executor: &dyn Executor,
         request: Request,
         requester: Requester,
         key: Option<KeyPin>,
@@ -244,10 +249,16 @@ impl Server {
         }
 
         let is_routed = request.group.is_some();
-        let outcome = self.executor.execute(request, requester).await;
+        let outcome = executor.execute(request, requester).await;
 
         // A client retries often while a group has no reachable replica, and opens nothing.
-        if is_open && is_routed && outcome == Err(ClientError::Rejected(Rejection::Unreachable)) {
+        // Nor does a refused one, which must keep learning the reason instead of `Busy`.
+        let opened_nothing = match &outcome {
+            Err(ClientError::Rejected(Rejection::Unreachable)) => is_routed,
+            Err(ClientError::Rejected(Rejection::GroupRefused(_))) => true,
+            Ok(_) | Err(_) => false,
+        };
+        if is_open && opened_nothing {
             self.counts.refund_open(key, group);
         }
         (number, outcome)

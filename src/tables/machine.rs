@@ -38,6 +38,8 @@ use crate::tables::replica::record::forget_release;
 use crate::tables::replica::scrub::Scrubber;
 use crate::tables::replica::store::Store;
 use crate::tables::storage::database::file_bytes;
+use crate::tables::watch::history::Recent;
+use crate::tables::watch_access::WatchAccess;
 use crate::types::codec::program::{program, unreadable_program};
 use crate::types::codec::{CodecError, cbor};
 use crate::types::error::{Rejection, catching};
@@ -46,6 +48,7 @@ use crate::types::machine::founding::Founding;
 use crate::types::machine::hooks::{Hooks, TableHooks, TableMachine};
 use crate::types::machine::migrations::Migrations;
 use crate::types::machine::outcomes::Outcomes;
+use crate::types::machine::watch::WatchedTables;
 use crate::types::machine::{
     AnswerQueries, Batch, CommandSpans, MigrationStatus, SnapshotError, SnapshotStream,
     StateDigest, StateMachine,
@@ -89,15 +92,17 @@ impl<A: TableApp> Tables<A> {
         if !dir.is_managed() {
             inspect::check_shows_current_rows(dir, A::CACHE_BYTES)?;
         }
-        Self::open_with(dir, &[], QueryHandler::new())
+        Self::open_with(dir, &[], QueryHandler::new(), Arc::default())
     }
 
     pub(super) fn open_with(
         dir: &StateDir,
         drop_fields: &[String],
         queries: QueryHandler<View>,
+        recent: Arc<Recent>,
     ) -> io::Result<Self> {
-        let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
+        let schema = Schema::of::<A>(drop_fields)?;
+        let store = Arc::new(Store::open(dir, schema, A::CACHE_BYTES, recent)?);
         let audited = Audited::new(program::<A>(), &store.schema, store.state());
         audited.inherit_panic(&store.schema, &store.state())?;
         let has_migrations = store.schema.listed_migrations().next().is_some();
@@ -177,6 +182,7 @@ impl<A: TableApp> Tables<A> {
 impl<A> Drop for Tables<A> {
     fn drop(&mut self) {
         self.store.wake_watchers();
+        self.store.histories.restart(None);
         if self.store.is_unused() {
             // An `App` would refuse a directory with this file.
             if let Err(error) = self.store.discard() {
@@ -201,6 +207,13 @@ impl<A: TableApp> TableMachine for Tables<A> {
         let mut later = self.store.schema.becoming_unique(0);
         let build = build.or_else(|| later.next().map(|_| Build::NONE))?;
         Some(Arc::new(MigrationAccess::new(&self.store, build)))
+    }
+
+    fn watch_access(&self) -> Option<Arc<dyn WatchedTables>> {
+        if self.store.schema.watched.is_empty() {
+            return None;
+        }
+        Some(Arc::new(WatchAccess::new(&self.store)))
     }
 
     fn founding(&self) -> Founding {

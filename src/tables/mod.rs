@@ -15,6 +15,9 @@ mod replica;
 #[cfg(feature = "sim")]
 mod simulated;
 mod storage;
+mod watch;
+mod watch_access;
+mod watch_calls;
 
 pub use self::api::app::{AppState, TableApp};
 pub use self::api::duplicates::Duplicate;
@@ -30,3 +33,5 @@ pub use self::api::view::View;
 pub use self::copies::inspect::StoppedTables;
 pub use self::machine::Tables;
 pub use self::open::open_tables;
+pub use self::watch::consumer::{Update, Watch};
+pub use crate::types::machine::watch::WatchScope;

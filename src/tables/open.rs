@@ -1,6 +1,7 @@
 //! The ways to run a [`TableApp`] in the high-level API.
 
 use std::io;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
@@ -12,6 +13,7 @@ use crate::service::{AppNode, AppType, GroupType, Kinds, Opener, Sealed, Service
 use crate::settings::Settings;
 use crate::tables::api::schema::unsupported;
 use crate::tables::machine::BELONGS_TO_APP;
+use crate::tables::watch::history::Recent;
 use crate::tables::{TableApp, Tables, View};
 
 impl<A: TableApp> Sealed for Tables<A> {}
@@ -50,11 +52,18 @@ pub async fn open_tables<A: TableApp>(
     Opener::new(settings).tables().await
 }
 
+/// Returns the memory for watches, of the node that has these kinds.
+fn recent_changes(kinds: &Kinds) -> Arc<Recent> {
+    let recent = kinds.recent_changes.get_or_init(|| Arc::new(Recent::default()));
+    Arc::clone(recent).downcast().expect("only this function sets it")
+}
+
 /// Returns the function that opens a group's tables.
 fn opening<A: TableApp>(
     settings: &Settings,
     group: GroupId,
     queries: QueryHandler<View>,
+    recent: Arc<Recent>,
 ) -> impl Fn(&StateDir) -> io::Result<Tables<A>> + Send + Sync + use<A> {
     let audit_dir = settings.dir.as_deref().map(|dir| AuditDir::of(dir, group));
     let drop_fields = settings.drop_fields.clone();
@@ -62,7 +71,7 @@ fn opening<A: TableApp>(
         if audit_dir.as_ref().is_some_and(Recorder::has_record) {
             return Err(unsupported(BELONGS_TO_APP));
         }
-        Tables::open_with(dir, &drop_fields, queries.clone())
+        Tables::open_with(dir, &drop_fields, queries.clone(), Arc::clone(&recent))
     }
 }
 
@@ -74,11 +83,12 @@ impl Opener {
     /// As [`open_tables`].
     pub async fn tables<A: TableApp>(self) -> Result<AppNode<Tables<A>>, ServiceError> {
         let queries = QueryHandler::new();
-        let open = opening::<A>(&self.settings, GroupId::default(), queries.clone());
+        let recent = recent_changes(&self.kinds);
+        let open = opening::<A>(&self.settings, GroupId::default(), queries.clone(), recent);
 
-        let service = self.on_disk(open).await?;
-        service.serve_clients();
-        Ok(AppNode::new(service, queries))
+        let node = AppNode::new(self.on_disk(open).await?, queries);
+        node.serve_clients();
+        Ok(node)
     }
 }
 
@@ -87,8 +97,9 @@ impl Kinds {
     /// and `host.group::<Tables<A>>` returns it.
     pub fn tables<A: TableApp>(mut self, kind: &str) -> Self {
         let queries = self.query_handler::<Tables<A>>();
+        let recent = recent_changes(&self);
         self.machine_queries::<Tables<A>>().register(kind, move |group, builder, settings, dir| {
-            let open = opening::<A>(settings, group, queries.clone());
+            let open = opening::<A>(settings, group, queries.clone(), Arc::clone(&recent));
             let dir = dir.clone();
             async move { Ok(dir.start(builder, open).await?) }
         })

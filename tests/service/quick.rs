@@ -19,6 +19,7 @@ mod backups {
 mod clients {
     mod feeds;
     mod queries;
+    mod rights;
     mod tokens;
     mod waiting;
 }
@@ -51,6 +52,7 @@ mod tables {
     mod timers;
     mod trial;
     mod unique;
+    mod watches;
 }
 
 mod upgrades {

@@ -9,7 +9,9 @@ use paxos_core::value::Level;
 
 use super::Shared;
 use crate::base::problem::Problem;
+use crate::types::machine::TableMachine;
 use crate::types::machine::migrations::Migrations;
+use crate::types::machine::watch::WatchedTables;
 
 const STATE_INCOMPLETE: &str = "state_incomplete";
 
@@ -22,6 +24,8 @@ pub(super) struct Progress {
     fields_ignored: AtomicU64,
     /// Present if the state machine lists migrations.
     migrations: Mutex<Option<Arc<dyn Migrations>>>,
+    /// Present if the state machine has tables that may be watched.
+    watched_tables: Mutex<Option<Arc<dyn WatchedTables>>>,
     /// Set by the driver, and cleared by the apply task, which then waits for a snapshot above this
     /// slot, unless it has reached it. Rule N18.
     catch_up_above: AtomicU64,
@@ -79,8 +83,15 @@ impl Shared {
         self.progress.migrations.lock().clone()
     }
 
-    pub(in crate::runtime) fn set_migrations(&self, migrations: Option<Arc<dyn Migrations>>) {
-        *self.progress.migrations.lock() = migrations;
+    #[cfg(feature = "service")]
+    pub(crate) fn watched_tables(&self) -> Option<Arc<dyn WatchedTables>> {
+        self.progress.watched_tables.lock().clone()
+    }
+
+    /// Publishes the ways into tables that have just been opened.
+    pub(in crate::runtime) fn set_tables(&self, tables: &dyn TableMachine) {
+        *self.progress.migrations.lock() = tables.migration_access();
+        *self.progress.watched_tables.lock() = tables.watch_access();
     }
 
     #[inline]

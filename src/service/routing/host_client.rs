@@ -5,6 +5,7 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_env::time;
 
@@ -58,17 +59,68 @@ pub async fn connect_host(settings: Settings) -> Result<HostClient, ServiceError
 /// The link fails over to other hosts, and closes when the last of these handles is dropped.
 #[derive(Clone)]
 pub struct HostClient {
+    link: Link,
+    watched: Arc<WatchedCluster>,
+    pages: Arc<Pages>,
+    codec: Codec,
+}
+
+/// The way to one cluster.
+#[derive(Clone)]
+struct Link {
     cluster: ClusterId,
     connection: Arc<Connection>,
     sessions: Arc<Sessions>,
-    pages: Arc<Pages>,
-    codec: Codec,
     timeout: Duration,
+}
+
+impl Link {
+    async fn open(settings: Settings, wanted: Wanted) -> Result<Self, ServiceError> {
+        let (connection, options) = connector::open(settings, wanted).await?;
+        Ok(Self {
+            cluster: options.cluster,
+            connection: Arc::new(connection),
+            sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
+            timeout: options.request_timeout,
+        })
+    }
+
+    fn channel(&self, group: GroupId) -> Arc<RoutedChannel> {
+        self.sessions.channel(group, self.connection.clone())
+    }
+}
+
+/// The cluster that a client's watches follow: its own, and then the one that a restore puts in its place.
+///
+/// The client's other calls never move, because their caller would not notice that writes are gone.
+/// A watch begins again with all rows, and says so.
+pub(super) struct WatchedCluster {
+    settings: Settings,
+    link: Mutex<Link>,
+    /// Held by the watch that connects for all.
+    connecting: tokio::sync::Mutex<()>,
+}
+
+impl WatchedCluster {
+    pub(super) fn channel(&self, group: GroupId) -> (ClusterId, Arc<RoutedChannel>) {
+        let link = self.link.lock();
+        (link.cluster, link.channel(group))
+    }
+
+    /// Tries to connect to the cluster that has replaced `old`, unless another watch does.
+    pub(super) async fn replace(&self, old: ClusterId) {
+        let Ok(_turn) = self.connecting.try_lock() else { return };
+        if self.link.lock().cluster == old
+            && let Ok(link) = Link::open(self.settings.clone(), Wanted::AnyGroup).await
+        {
+            *self.link.lock() = link;
+        }
+    }
 }
 
 impl fmt::Debug for HostClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HostClient").field("timeout", &self.timeout).finish_non_exhaustive()
+        f.debug_struct("HostClient").field("timeout", &self.link.timeout).finish_non_exhaustive()
     }
 }
 
@@ -82,16 +134,10 @@ enum Expected<'a> {
 impl HostClient {
     async fn connect(settings: Settings, wanted: Wanted) -> Result<Self, ServiceError> {
         let codec = settings.codec;
-        let (connection, options) = connector::open(settings, wanted).await?;
-
-        Ok(Self {
-            cluster: options.cluster,
-            connection: Arc::new(connection),
-            sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
-            pages: Pages::new(),
-            codec,
-            timeout: options.request_timeout,
-        })
+        let link = Link::open(settings.clone(), wanted).await?;
+        let connecting = tokio::sync::Mutex::default();
+        let watched = WatchedCluster { settings, link: Mutex::new(link.clone()), connecting };
+        Ok(Self { link, watched: Arc::new(watched), pages: Pages::new(), codec })
     }
 
     /// Connects to the main group, without checking its type.
@@ -99,7 +145,7 @@ impl HostClient {
         settings: Settings,
     ) -> Result<Group<T>, ServiceError> {
         let client = Self::connect(settings, Wanted::MainGroup).await?;
-        let channel = client.sessions.channel(MAIN_GROUP, client.connection.clone());
+        let channel = client.link.channel(MAIN_GROUP);
         Ok(client.handle(MAIN_GROUP, channel))
     }
 
@@ -134,11 +180,13 @@ impl HostClient {
         let codec = command_codec::<T::Machine>(self.codec);
         // Every node has a replica of the main group.
         let requests: Arc<dyn Channel> =
-            if group == MAIN_GROUP { self.connection.clone() } else { channel.clone() };
+            if group == MAIN_GROUP { self.link.connection.clone() } else { channel.clone() };
 
-        let routed = RemoteClient::new(requests, codec, self.timeout);
+        let routed = RemoteClient::new(requests, codec, self.link.timeout);
         let pages = Arc::clone(&self.pages);
-        Group::new(group, Target::Remote(Remote { cluster: self.cluster, routed, channel, pages }))
+        let watched = Arc::clone(&self.watched);
+        let remote = Remote { cluster: self.link.cluster, routed, channel, pages, watched };
+        Group::new(group, Target::Remote(remote))
     }
 
     /// Checks what a group runs. Once is enough: its kind never changes, and its id is never reused.
@@ -147,8 +195,8 @@ impl HostClient {
         group: GroupId,
         expected: Expected<'_>,
     ) -> Result<Arc<RoutedChannel>, GroupError> {
-        let routed = self.sessions.channel(group, self.connection.clone());
-        let deadline = after(time::now(), self.timeout);
+        let routed = self.link.channel(group);
+        let deadline = after(time::now(), self.link.timeout);
         match routed.send(Operation::Describe, deadline, &Timeline::default()).await {
             Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
             Err(ClientError::Rejected(Rejection::UnknownGroup)) => {

@@ -15,6 +15,7 @@ use paxos_env::time;
 use tokio::time::timeout;
 
 use super::feed::Pages;
+use super::host_client::WatchedCluster;
 use super::lookup::running_node;
 use super::{MAIN_GROUP, Routing};
 use crate::base::home::HomeRuntime;
@@ -45,6 +46,7 @@ pub(super) struct Remote<M: StateMachine> {
     pub(super) routed: RemoteClient<M>,
     pub(super) channel: Arc<RoutedChannel>,
     pub(super) pages: Arc<Pages>,
+    pub(super) watched: Arc<WatchedCluster>,
 }
 
 /// One local replica, for good.
@@ -123,6 +125,7 @@ impl<M: StateMachine> Target<M> {
                 routed: remote.routed.clone().with_timeout(timeout),
                 channel: Arc::clone(&remote.channel),
                 pages: Arc::clone(&remote.pages),
+                watched: Arc::clone(&remote.watched),
             }),
         }
     }

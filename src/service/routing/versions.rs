@@ -94,7 +94,7 @@ impl LogId {
     }
 
     /// Waits until the replica has reached `version`. Returns false if it stops first.
-    async fn reach(self, access: &NodeAccess, version: Version) -> bool {
+    pub(super) async fn reach(self, access: &NodeAccess, version: Version) -> bool {
         let is_reached = || self.at(access.applied()) >= version;
         let mut events = access.watch_events();
         drop(events.wait_for(|_| is_reached() || access.closing() != Closing::No).await);

@@ -18,10 +18,12 @@ use crate::low_level::node::{CommandStream, FeedPosition};
 use crate::sim::Rng;
 use crate::types::error::StreamEnd;
 
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A call that takes longer is cancelled.
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the feed has to reach a state, and for how many states in a row it may fail to.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const MISSES_MAX: u32 = 6;
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const MISSES_MAX: u32 = 6;
 
 /// What the follower keeps, also when it connects again.
 struct Cache {
@@ -46,7 +48,7 @@ impl Cache {
         target: FeedPosition,
     ) -> Result<(), StreamEnd> {
         while self.position.slot() < target.slot() {
-            if let Ok(event) = timeout(Duration::from_millis(300), feed.next()).await {
+            if let Ok(event) = timeout(POLL_TIMEOUT, feed.next()).await {
                 let event = event?;
                 self.events.push((event.slot, event.command));
             }

@@ -20,6 +20,8 @@ mod site;
 mod steps;
 mod surroundings;
 mod uneven_links;
+#[cfg(feature = "tables")]
+mod watcher;
 pub(crate) mod world;
 
 use core::fmt;

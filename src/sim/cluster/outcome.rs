@@ -38,6 +38,7 @@ pub enum Check {
     /// and a burst of it stops no node for long.
     SlowWork,
     /// A change feed has exactly the commands that the state has applied, or ends with an error.
+    /// A watch has exactly the rows of the state at its position.
     Feeds,
 }
 
@@ -82,7 +83,7 @@ pub struct Coverage {
     pub remedies: BTreeMap<String, u64>,
     /// The acknowledged writes.
     pub writes: u64,
-    /// The events of a change feed that were compared with a state.
+    /// The events of a change feed and the copies of a watch that were compared with a state.
     pub events: u64,
     /// The simulated time.
     pub time: Duration,

@@ -44,6 +44,16 @@ pub(super) fn run(program: &Arc<dyn Program>, seed: u64, options: &Options) -> O
     })
 }
 
+#[cfg(feature = "tables")]
+async fn watch(site: &Site, seed: u64) {
+    super::watcher::run(site, Rng::new(seed.rotate_left(32))).await;
+}
+
+#[cfg(not(feature = "tables"))]
+async fn watch(_: &Site, _: u64) {
+    core::future::pending().await
+}
+
 fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) -> Outcome {
     let (setup, steps) = plan::draw(seed, options, program.has_tables());
     let world = World::with_options(
@@ -66,6 +76,7 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
             () = clients::run_local(&site, rng.fork()) => {}
             () = clients::run_remote(&site, rng.fork()) => {}
             () = follower::run(&site, rng.fork()), if seed % 8 == 1 => {}
+            () = watch(&site, seed), if seed % 4 == 1 && program.has_tables() => {}
         }
     });
     site.check(ended.map_err(|failure| {

@@ -66,6 +66,10 @@ pub trait TableApp: 'static {
     /// lacks before it serves. Only [uniqueness](crate::tables::Index::unique_from) needs a level.
     const INDEXES: &'static [&'static dyn AnyIndex] = &[];
 
+    /// The tables whose rows any handle or remote client may [watch](crate::Group::watch). A node keeps
+    /// their recent changes in memory. Other tables cost nothing.
+    const WATCHED: &'static [&'static dyn AnyTable] = &[];
+
     /// The migrations, in the order in which they run. Once one has ended, put a [`Retired`](crate::tables::Retired) in its place.
     const MIGRATIONS: &'static [&'static dyn Migration] = &[];
 

@@ -5,6 +5,7 @@ use core::fmt;
 use core::hash::{Hash as _, Hasher as _};
 use core::marker::PhantomData;
 use core::ops::Bound;
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -380,6 +381,8 @@ pub(crate) struct Schema {
     /// The last is the library's own, for the progress of migrations.
     pub(crate) tables: Vec<Declared>,
     pub(crate) indexes: Vec<DeclaredIndex>,
+    /// The positions of the tables that may be watched.
+    pub(crate) watched: BTreeSet<usize>,
     /// In the order in which they run.
     pub(crate) migrations: Vec<DeclaredMigration>,
     pub(crate) retired: Vec<DeclaredMigration>,
@@ -401,6 +404,9 @@ impl Schema {
         schema.is_under_test = A::is_under_test();
         schema.level = A::level();
         schema.program = program::<A>;
+        for table in A::WATCHED {
+            schema.watched.insert(schema.position_of(*table)?);
+        }
 
         A::indexes().into_iter().try_for_each(|index| schema.add_index(index))?;
         A::migrations().into_iter().try_for_each(|migration| schema.add_migration(migration))?;
@@ -428,6 +434,7 @@ impl Schema {
         Ok(Self {
             tables,
             indexes: Vec::new(),
+            watched: BTreeSet::new(),
             migrations: Vec::new(),
             retired: Vec::new(),
             level: 0,

@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::ops::{Deref, RangeBounds};
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ use super::watchers::{self, TableSet};
 use crate::equal_states::skips::Plan;
 use crate::tables::storage::database::End;
 use crate::tables::storage::rows::{
-    Change, Head, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals,
+    Change, Head, IndexSummary, Layer, PREFIX_BYTES, ROW, Row, TableSummary, Totals, bytes_of,
 };
 use crate::tables::storage::state::State;
 use crate::types::machine::outcomes::Outcomes;
@@ -29,6 +30,10 @@ use crate::types::machine::outcomes::Outcomes;
 /// The limits of a table's sample keys, which are written with every commit.
 const SAMPLE_KEYS_MAX: usize = 64;
 const SAMPLE_KEY_BYTES_MAX: usize = 512;
+
+/// Beyond this, a watch gets only the last value of a row that one slot writes several times. All
+/// values of a row must fit into one page, and a thousand commands may each rewrite a large one.
+const SUPERSEDED_BYTES_MAX: usize = 256 << 10;
 
 /// Gets the state after each change that can no longer be undone, and may write its layers.
 pub(crate) type Spill = Box<dyn FnMut(&mut State) -> io::Result<()> + Send + Sync>;
@@ -56,6 +61,15 @@ pub struct Transaction {
     pub(crate) collision: Option<Arc<Collision>>,
     /// The row that a migration visits, until it is written. It saves the lookups of that key.
     pub(crate) visited: Option<(Bytes, Row)>,
+    pub(crate) superseded: Superseded,
+}
+
+/// The changes to watched tables that the layer has lost, because a later command has written the same row.
+#[derive(Default)]
+pub(crate) struct Superseded {
+    /// The oldest first.
+    pub(crate) rows: Vec<(Bytes, Change)>,
+    bytes: usize,
 }
 
 /// What one write replaced.
@@ -121,6 +135,7 @@ impl Transaction {
             must_be_stored: false,
             collision: None,
             visited: None,
+            superseded: Superseded::default(),
         }
     }
 
@@ -245,6 +260,9 @@ impl Transaction {
         // The command may have caught the unwinding.
         let refusal = self.view.refusal.as_mut().and_then(OnceLock::take);
         if refusal.is_none() && matches!(outcome, Ok(Ok(_))) && !is_skipped {
+            if !self.schema.watched.is_empty() {
+                self.note_superseded();
+            }
             self.undo.clear();
         } else {
             self.roll_back(0);
@@ -281,6 +299,24 @@ impl Transaction {
             }
             (None, Err(panic)) if is_panic.is_some() => Err(self.record_panic(panic.as_ref())),
             (None, Err(panic)) => resume_unwind(panic),
+        }
+    }
+
+    /// Keeps what earlier commands had written to the rows that this one has changed.
+    fn note_superseded(&mut self) {
+        let Schema { tables, watched, .. } = &*self.view.schema;
+        let mut seen = BTreeSet::new();
+        for Undo { key, change, .. } in &self.undo {
+            // A second write replaces the command's own value, which no state has had.
+            if watched.iter().any(|table| key.starts_with(&tables[*table].prefix))
+                && seen.insert(key)
+                && let Some(change) = change
+            {
+                self.superseded.bytes += bytes_of(key, change.as_ref());
+                if self.superseded.bytes <= SUPERSEDED_BYTES_MAX {
+                    self.superseded.rows.push((key.clone(), change.clone()));
+                }
+            }
         }
     }
 

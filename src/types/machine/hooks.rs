@@ -13,6 +13,7 @@ use paxos_core::ids::{LogClock, Slot};
 use super::founding::Founding;
 use super::migrations::Migrations;
 use super::outcomes::Outcomes;
+use super::watch::WatchedTables;
 use super::{MigrationStatus, StateMachine};
 use crate::equal_states::audit::StateAccess;
 use crate::equal_states::migration_step::MigrationStep;
@@ -53,6 +54,9 @@ pub trait TableMachine {
 
     /// Returns `None` if this release lists no migration.
     fn migration_access(&self) -> Option<Arc<dyn Migrations>>;
+
+    /// Returns `None` if this release lets nobody watch a table.
+    fn watch_access(&self) -> Option<Arc<dyn WatchedTables>>;
 
     /// Returns what a founder needs to record the first level.
     fn founding(&self) -> Founding;

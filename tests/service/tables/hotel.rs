@@ -75,6 +75,7 @@ impl<const IS_FIXED: bool> TableApp for Hotel<IS_FIXED> {
     type Reply = ();
     type Error = ();
     const TABLES: &[&dyn AnyTable] = &[&ROOMS, &MOVED, &INITIALS];
+    const WATCHED: &[&dyn AnyTable] = Self::TABLES;
     /// Small, so that a test can make a command read the file.
     const CACHE_BYTES: usize = 512 << 10;
 

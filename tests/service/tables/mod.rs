@@ -33,3 +33,4 @@ mod timers;
 mod totals;
 mod trial;
 mod unique;
+mod watches;

@@ -126,7 +126,7 @@ impl<M: StateMachine> Applier<M> {
 
         inbox.shared.set_level(session_state.level);
         if let Some(tables) = (&machine as &AnyMachine).tables() {
-            inbox.shared.set_migrations(tables.migration_access());
+            inbox.shared.set_tables(tables);
             inbox.shared.init_founding(tables.founding());
             // An incomplete state counts for no slot, whatever its files hold.
             if included > Slot::ZERO {

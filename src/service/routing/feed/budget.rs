@@ -21,7 +21,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::pages::Fetched;
-use crate::app::feed::Page;
 use crate::runtime::switch::CALL_BYTES_MAX;
 
 /// The most pages that are read from logs at a time. Each read waits for its group's driver, so fewer
@@ -145,12 +144,12 @@ impl Budget {
     }
 
     /// Fetches a page, with the room to send it. If there is none within `patience`, it returns
-    /// `no_events`, and the consumer asks again.
+    /// `no_room`, and the consumer asks again.
     pub(super) async fn fetch<F: Future<Output = Fetched>>(
         &self,
         recipient: Recipient,
         patience: Duration,
-        no_events: Page,
+        no_room: Fetched,
         fetch: impl Fn() -> F,
     ) -> (Fetched, Room) {
         // Room that was taken first would be held for the whole of a long poll.
@@ -164,7 +163,7 @@ impl Budget {
 
         match timeout(patience, share.take_largest()).await {
             Ok(room) => (fetch().await, room),
-            Err(_) => (Ok(no_events), Room::default()),
+            Err(_) => (no_room, Room::default()),
         }
     }
 }
@@ -177,6 +176,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::app::feed::Page;
 
     const PATIENCE: Duration = Duration::from_secs(10);
     const LARGE: usize = CALL_BYTES_MAX - 1;
@@ -185,7 +185,7 @@ mod tests {
     async fn answer(budget: &Budget, recipient: Recipient, bytes: usize) -> Bytes {
         let next = "p1.c1.7.2.345.6.877b4cc8".parse().expect("it is intact");
         let fetch = || ready(Ok(Page { records: vec![0; bytes].into(), next }));
-        let (fetched, room) = budget.fetch(recipient, PATIENCE, Page::empty(next), fetch).await;
+        let (fetched, room) = budget.fetch(recipient, PATIENCE, Ok(Page::empty(next)), fetch).await;
         room.hold(fetched.expect("the fetch succeeds").records)
     }
 

@@ -15,6 +15,7 @@ use paxos_core::ids::GroupId;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
+use super::watch::Polls;
 use crate::app::feed::{PAGE_BYTES, Page};
 use crate::base::home::HomeRuntime;
 use crate::base::task::spawn_boxed;
@@ -39,7 +40,7 @@ pub(super) struct Asker {
 }
 
 /// A page that has been asked for.
-pub(super) struct Pending(watch::Receiver<Option<Fetched>>);
+pub(super) struct Pending(pub(super) watch::Receiver<Option<Fetched>>);
 
 impl Pending {
     /// Cancel safe.
@@ -59,6 +60,7 @@ impl Pending {
 pub(in crate::service::routing) struct Pages {
     state: Mutex<State>,
     lagging_fetches: Semaphore,
+    pub(super) polls: Arc<Polls>,
     home: HomeRuntime,
 }
 
@@ -126,6 +128,7 @@ impl Pages {
         Arc::new(Self {
             state: Mutex::default(),
             lagging_fetches: Semaphore::new(LAGGING_FETCHES_MAX),
+            polls: Arc::default(),
             home: HomeRuntime::current(),
         })
     }

@@ -5,6 +5,8 @@
 //! - A host that a peer asks reads only its own replica.
 //! - A position is served only by the log that it names.
 
+mod rows;
+
 use core::any::Any;
 use core::time::Duration;
 use std::sync::Arc;
@@ -26,12 +28,13 @@ use crate::low_level::remote::wire::{Done, Outcome};
 use crate::runtime::switch::{CallError, Incoming, Switch};
 use crate::runtime::wire::call_frame::CallKind;
 use crate::service::control::calls;
-use crate::service::groups::Groups;
+use crate::service::groups::{Groups, Kind};
 use crate::service::routing::frame::{Origin, Reply};
 use crate::service::routing::serve::closed_to;
 use crate::service::routing::versions::LogId;
 use crate::service::routing::{MAIN_GROUP, Routing};
 use crate::types::error::{ClientError, Rejection, StreamEnd};
+use crate::types::machine::watch::WatchRequest;
 
 /// The limit of a replica's wait for a command. Its answer then shows that it still has a leader.
 const WAIT_LIMIT: Duration = Duration::from_secs(2);
@@ -39,8 +42,24 @@ const WAIT_LIMIT: Duration = Duration::from_secs(2);
 const NO_FEED: &str = "the group serves no change feed; call `serve_feed` on every node, right \
                        after it is opened, or `Kinds::feed` for a created group";
 
+/// What a watch gets in place of a page for which the budget has no room.
+const NO_ROOM: Fetched = Err(StreamEnd::Rejected(Rejection::Busy));
+
 fn rejected(rejection: Rejection) -> StreamEnd {
     StreamEnd::Rejected(rejection)
+}
+
+fn refused(reason: String) -> StreamEnd {
+    rejected(Rejection::GroupRefused(reason))
+}
+
+/// Returns the kind of a created group, and fails if that is closed to the asker.
+fn open_kind(groups: &Groups, asker: Asker) -> Result<Option<&Kind>, StreamEnd> {
+    if asker.group == MAIN_GROUP {
+        return Ok(None);
+    }
+    let kind = groups.kind_of(asker.group).map_err(|error| refused(error.to_string()))?;
+    closed_to(asker.group, kind, asker.origin).map_or(Ok(Some(kind)), |reason| Err(refused(reason)))
 }
 
 /// Converts the error of a replica's read. Another replica may serve after this one has stopped.
@@ -63,23 +82,18 @@ impl Routing {
     /// Sets what the consumers of the main group see.
     pub(crate) fn serve_feed(&self, selection: Selection) {
         *self.main_feed.lock() = Some(selection);
+        self.feed_history.is_served.notify_one();
     }
 
     fn selection(&self, groups: &Groups, asker: Asker) -> Result<Selection, StreamEnd> {
-        let refused = |reason: String| rejected(Rejection::GroupRefused(reason));
-        let selection = if asker.group == MAIN_GROUP {
-            self.main_feed.lock().clone()
-        } else {
-            let kind = groups.kind_of(asker.group).map_err(|error| refused(error.to_string()))?;
-            if let Some(reason) = closed_to(asker.group, kind, asker.origin) {
-                return Err(refused(reason));
-            }
-            groups.kinds.feeds.get(&kind.node_type).cloned()
+        let selection = match open_kind(groups, asker)? {
+            Some(kind) => groups.kinds.feeds.get(&kind.node_type).cloned(),
+            None => self.main_feed.lock().clone(),
         };
         selection.ok_or_else(|| refused(NO_FEED.to_owned()))
     }
 
-    /// Answers a remote client, whose request is a position or empty.
+    /// Answers a remote client, whose request is a position, empty, or a watch's.
     pub(in crate::service::routing) async fn answer_feed(
         self: Arc<Self>,
         link: u64,
@@ -88,12 +102,17 @@ impl Routing {
         limit: Duration,
     ) -> Outcome {
         let asker = Asker { group, origin: Origin::RemoteClient };
-        let from = wire::decode_position(&request).map_err(ClientError::Rejected)?;
-        let fetch = || Arc::clone(&self).fetch_page(asker, from).boxed();
+        let (from, watch) = wire::decode_request(&request).map_err(ClientError::Rejected)?;
+        let recipient = Recipient::Client(link);
+        let fetch = || Arc::clone(&self).fetch_page(asker, from, None).boxed();
         let fetching = async {
+            if let Some(watch) = &watch {
+                let fetch = || Arc::clone(&self).fetch_page(asker, from, Some(watch));
+                return self.feed_budget.fetch(recipient, limit / 2, NO_ROOM, fetch).await;
+            }
             let Some(from) = from else { return (fetch().await, Room::default()) };
             let ask = || self.pages.ask(asker, from, fetch).into_page();
-            self.feed_budget.fetch(Recipient::Client(link), limit / 2, Page::empty(from), ask).await
+            self.feed_budget.fetch(recipient, limit / 2, Ok(Page::empty(from)), ask).await
         };
 
         let timed_out = |_| ClientError::Rejected(Rejection::TimedOut);
@@ -102,18 +121,24 @@ impl Routing {
         Ok(Done { payload: room.hold(done.payload), ..done })
     }
 
-    /// Returns the page that begins at `from`. Without a position, it is an empty one at the log's end.
+    /// Returns the page that begins at `from`. Without a position, a feed's is an empty one at the
+    /// log's end, and a watch's has the first rows.
     pub(super) async fn fetch_page(
         self: Arc<Self>,
         asker: Asker,
         from: Option<FeedPosition>,
+        watch: Option<&WatchRequest>,
     ) -> Fetched {
         let started = timeout(WAIT_LIMIT, self.state.started()).await;
         started.map_err(|_| rejected(Rejection::NoLeader))?.map_err(|_| StreamEnd::Stopped)?;
         let groups = self.state.groups.get().expect("the host has started");
         let group = groups.current_id(asker.group);
         let hosts = self.feed_hosts(groups, group, from).await.map_err(rejected)?;
-        self.selection(groups, Asker { group, ..asker })?;
+        if watch.is_some() {
+            open_kind(groups, Asker { group, ..asker })?;
+        } else {
+            self.selection(groups, Asker { group, ..asker })?;
+        }
 
         let mut ends = Vec::new();
         for host in hosts {
@@ -122,9 +147,9 @@ impl Routing {
             }
 
             let fetched = if host == groups.host.id() {
-                self.read_replica(groups, group, from).await
+                self.read_replica(groups, group, from, watch).await
             } else {
-                self.ask_host(groups, host, group, from).await
+                self.ask_host(groups, host, group, wire::encode_call(group, from, watch)).await
             };
             match fetched {
                 Ok(page) => return Ok(page),
@@ -166,11 +191,11 @@ impl Routing {
         groups: &Groups,
         host: ReplicaId,
         group: GroupId,
-        from: Option<FeedPosition>,
+        request: Bytes,
     ) -> Fetched {
         let switch = &groups.host.resources().switch;
         let due = self.state.request_timeout() + WAIT_LIMIT;
-        let reply = match call_for_page(switch, host, wire::encode_call(group, from), due).await {
+        let reply = match call_for_page(switch, host, request, due).await {
             Ok(body) => Reply::decode(&body),
             Err(CallError::NotServed(_)) => return Err(rejected(Rejection::NotRouted)),
             Err(_) => None,
@@ -186,15 +211,15 @@ impl Routing {
     /// Answers another host's call.
     pub(crate) async fn answer_feed_call(self: Arc<Self>, groups: Arc<Groups>, call: Incoming) {
         let switch = &groups.host.resources().switch;
-        let Some((group, from)) = wire::decode_call(&call.request.body) else {
+        let Some((group, (from, watch))) = wire::decode_call(&call.request.body) else {
             return switch.answer(&call, Err(CallKind::NotServed));
         };
 
-        let read = || self.read_replica(&groups, group, from);
-        let (fetched, room) = match from {
-            Some(from) => {
-                let recipient = Recipient::Host(call.from);
-                self.feed_budget.fetch(recipient, WAIT_LIMIT, Page::empty(from), read).await
+        let read = || self.read_replica(&groups, group, from, watch.as_ref());
+        let no_room = if watch.is_some() { Some(NO_ROOM) } else { from.map(Page::empty).map(Ok) };
+        let (fetched, room) = match no_room {
+            Some(no_room) => {
+                self.feed_budget.fetch(Recipient::Host(call.from), WAIT_LIMIT, no_room, read).await
             }
             None => (read().await, Room::default()),
         };
@@ -209,7 +234,12 @@ impl Routing {
         groups: &Groups,
         group: GroupId,
         from: Option<FeedPosition>,
+        watch: Option<&WatchRequest>,
     ) -> Fetched {
+        if let Some(watch) = watch {
+            return self.read_rows(groups, group, from, watch).await;
+        }
+
         let node = groups.running(group).ok_or(rejected(Rejection::Unreachable))?;
         let selection = self.selection(groups, Asker { group, origin: Origin::Host })?;
         let access = node.access();
@@ -293,6 +323,6 @@ fn is_ahead(position: FeedPosition, access: &NodeAccess) -> bool {
 }
 
 /// Returns false where reads are refused. Such a replica may be wrong about which commands failed.
-fn may_serve(access: &NodeAccess) -> bool {
+pub(super) fn may_serve(access: &NodeAccess) -> bool {
     !access.refuses(Use::Page) && access.transition() != Transition::Joining
 }

@@ -10,6 +10,7 @@ use crate::low_level::node::FeedPosition;
 use crate::low_level::remote::wire::{Done, Outcome};
 use crate::types::codec::CodecError;
 use crate::types::error::{ClientError, Rejection, StreamEnd};
+use crate::types::machine::watch::WatchRequest;
 
 /// Begins an answer. A page's records follow it.
 #[derive(Deserialize, Serialize)]
@@ -29,13 +30,27 @@ pub(super) fn decode_position(request: &[u8]) -> Result<Option<FeedPosition>, Re
     from.transpose().map_err(|CodecError(what)| Rejection::Codec(what))
 }
 
-pub(super) fn encode_call(group: GroupId, from: Option<FeedPosition>) -> Bytes {
-    [&group.number().to_le_bytes()[..], &encode_position(from)].concat().into()
+/// A position, and the rest of the request if it is a watch's.
+type Request = (Option<FeedPosition>, Option<WatchRequest>);
+
+pub(super) fn decode_request(request: &[u8]) -> Result<Request, Rejection> {
+    let watch = WatchRequest::decode(request)?;
+    let position = watch.as_ref().map_or(request, |watch| watch.position.as_bytes());
+    Ok((decode_position(position)?, watch))
 }
 
-pub(super) fn decode_call(body: &[u8]) -> Option<(GroupId, Option<FeedPosition>)> {
-    let (group, from) = body.split_first_chunk()?;
-    Some((GroupId::new(u64::from_le_bytes(*group)), decode_position(from).ok()?))
+pub(super) fn encode_call(
+    group: GroupId,
+    from: Option<FeedPosition>,
+    watch: Option<&WatchRequest>,
+) -> Bytes {
+    let request = watch.map_or_else(|| encode_position(from), WatchRequest::encode);
+    [&group.number().to_le_bytes()[..], &request].concat().into()
+}
+
+pub(super) fn decode_call(body: &[u8]) -> Option<(GroupId, Request)> {
+    let (group, request) = body.split_first_chunk()?;
+    Some((GroupId::new(u64::from_le_bytes(*group)), decode_request(request).ok()?))
 }
 
 pub(super) fn encode(fetched: Fetched) -> Outcome {
@@ -79,13 +94,28 @@ pub(super) fn decode(outcome: Outcome) -> Fetched {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::machine::watch::{Cursor, WatchScope};
+
+    #[test]
+    fn request_of_a_watch_is_no_position_and_decodes_only_when_complete() {
+        let scope = WatchScope { table: "t".to_owned(), start: vec![5], end: vec![6] };
+        let cursor = Cursor { digest: 7, unloaded: Some(vec![8]), unchanged: Some((vec![9], 1)) };
+        let watch = WatchRequest { cursor, ..WatchRequest::first(scope) };
+        let request = watch.encode();
+
+        assert_eq!(request, b"w\x01t\x01\x05\x01\x06\0\x07\x01\x01\x08\x01\x01\x09\x01"[..]);
+        assert_eq!(decode_request(&request), Ok((None, Some(watch))));
+        assert!((1..request.len()).all(|end| decode_request(&request[..end]).is_err()));
+        // This is all that a node without watches does with it.
+        assert!(decode_position(&request).is_err());
+    }
 
     #[test]
     fn golden_payloads_round_trip() {
         let next = "p1.c1.7.2.345.6.877b4cc8".parse().expect("it is intact");
-        let call = encode_call(GroupId::new(7), Some(next));
+        let call = encode_call(GroupId::new(7), Some(next), None);
         assert_eq!(call, b"\x07\0\0\0\0\0\0\0p1.c1.7.2.345.6.877b4cc8"[..]);
-        assert_eq!(decode_call(&call), Some((GroupId::new(7), Some(next))));
+        assert_eq!(decode_call(&call), Some((GroupId::new(7), (Some(next), None))));
         assert_eq!(decode_call(&call[..call.len() - 1]), None);
 
         let slot = Slot::new(9);

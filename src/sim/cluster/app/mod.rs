@@ -9,7 +9,7 @@ mod derived;
 mod on_disk;
 mod release;
 #[cfg(feature = "tables")]
-mod sized;
+pub(crate) mod sized;
 #[cfg(feature = "tables")]
 mod tables;
 mod tracked;
@@ -183,6 +183,12 @@ pub(crate) trait Client: Send + Sync {
     fn remote_cluster(&self) -> Option<ClusterId>;
 
     fn followed(&self) -> Option<&dyn Followed> {
+        None
+    }
+
+    /// Watches the rows of all sizes, if the group is on tables.
+    #[cfg(feature = "tables")]
+    fn watch_rows(&self) -> Option<crate::tables::Watch<String, String>> {
         None
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! Each command's place in the history decides the sizes, so the log stays as short as without them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use paxos_core::sim::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::tables::{AnyTable, Table, Transaction};
 
-const ROWS: Table<String, String> = Table::new("paxos-simulator-rows");
+pub(super) const ROWS: Table<String, String> = Table::new("paxos-simulator-rows");
 /// One row, which lists the others from the oldest.
 const INDEX: Table<u8, VecDeque<Shape>> = Table::new("paxos-simulator-index");
 pub(super) const TABLES: [&dyn AnyTable; 2] = [&ROWS, &INDEX];
@@ -78,32 +78,52 @@ fn draw_length(rng: &mut Rng, thresholds: &[u64]) -> u64 {
     (threshold + rng.between(0, 2 * SPREAD)).saturating_sub(SPREAD)
 }
 
+/// The rows that a history leads to, without tables.
+#[derive(Default)]
+pub(crate) struct Reference(VecDeque<Shape>);
+
+impl Reference {
+    /// Does what [`write()`] does with this seed.
+    pub(crate) fn write(&mut self, seed: u64) {
+        if let Some(new) = draw_row(seed) {
+            self.add(new);
+        }
+    }
+
+    /// Returns the row that has made room.
+    fn add(&mut self, new: Shape) -> Option<Shape> {
+        // Only an empty key has no letter.
+        let key_of =
+            |shape: &Shape| (shape.key_bytes > 0).then_some((shape.key_bytes, shape.letter));
+        self.0.retain(|shape| key_of(shape) != key_of(&new));
+        let oldest = if self.0.len() == ROWS_MAX { self.0.pop_front() } else { None };
+        self.0.push_back(new);
+        oldest
+    }
+
+    pub(crate) fn rows(&self) -> BTreeMap<String, String> {
+        self.0.iter().map(|shape| (shape.key(), shape.value())).collect()
+    }
+}
+
+fn draw_row(seed: u64) -> Option<Shape> {
+    let mut rng = Rng::new(seed);
+    rng.chance(WRITE_CHANCE).then(|| Shape::draw(&mut rng))
+}
+
 /// May replace the oldest row with a new one.
 ///
 /// # Panics
 ///
 /// Panics if the rows are not those that were written, or not in order.
 pub(super) fn write(tx: &mut Transaction, seed: u64) {
-    let mut rng = Rng::new(seed);
-    if !rng.chance(WRITE_CHANCE) {
-        return;
-    }
+    let Some(new) = draw_row(seed) else { return };
+    let mut shapes = Reference(tx.get(INDEX, &0_u8).unwrap_or_default());
+    assert!(tx.range(ROWS, ..).eq(shapes.rows()), "rows of drawn sizes have not read back");
 
-    let mut shapes = tx.get(INDEX, &0_u8).unwrap_or_default();
-    let mut written: Vec<_> = shapes.iter().map(|shape| (shape.key(), shape.value())).collect();
-    written.sort();
-    assert!(tx.range(ROWS, ..).eq(written), "rows of drawn sizes have not read back");
-
-    let new = Shape::draw(&mut rng);
-    let key = new.key();
-    shapes.retain(|shape| shape.key() != key);
-    if shapes.len() == ROWS_MAX
-        && let Some(oldest) = shapes.pop_front()
-    {
+    if let Some(oldest) = shapes.add(new) {
         tx.remove(ROWS, &oldest.key());
     }
-
-    shapes.push_back(new);
-    tx.insert(ROWS, &key, &new.value());
-    tx.insert(INDEX, &0_u8, &shapes);
+    tx.insert(ROWS, &new.key(), &new.value());
+    tx.insert(INDEX, &0_u8, &shapes.0);
 }

@@ -28,7 +28,9 @@ use crate::sim::cluster::checks::recorder::{self, FOUNDING, Head, STEP};
 use crate::sim::digest_of;
 use crate::tables::api::migration::Obstacle;
 use crate::tables::api::progress::PROGRESS;
-use crate::tables::{AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View};
+use crate::tables::{
+    AnyIndex, AnyTable, Migration, Table, TableApp, Tables, Transaction, View, Watch,
+};
 use crate::types::codec::program::SIMULATED_BUILD;
 use crate::types::error::{ClientError, Rejection};
 
@@ -71,6 +73,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
     type Error = ();
 
     const TABLES: &'static [&'static dyn AnyTable] = A::TABLES;
+    const WATCHED: &'static [&'static dyn AnyTable] = &[&sized::ROWS];
     const REMOVED_FIELDS: &'static [&'static str] = A::REMOVED_FIELDS;
     /// Small, so that commands and reads reach the disk.
     const CACHE_BYTES: usize = 32 << 10;
@@ -267,5 +270,9 @@ impl<A: TableApp> Client for Group<Tables<Tracked<A>>> {
 
     fn followed(&self) -> Option<&dyn Followed> {
         Some(self)
+    }
+
+    fn watch_rows(&self) -> Option<Watch<String, String>> {
+        Some(self.watch(sized::ROWS, ..))
     }
 }

@@ -104,7 +104,7 @@ impl<M: StateMachine> Applier<M> {
         self.skipped = None;
         let shared = &self.inbox.shared;
         if let Some(tables) = (&*self.machine as &AnyMachine).tables() {
-            shared.set_migrations(tables.migration_access());
+            shared.set_tables(tables);
         }
         shared.set_incomplete(true);
         shared.visibility.change(|facts| facts.is_damaged = false);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Epoch, LogClock, ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Membership};
-use paxos_core::value::Level;
+use paxos_core::value::{Level, Value};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::command_stream::until_confirmed;
@@ -17,9 +17,10 @@ use crate::base::home::HomeRuntime;
 use crate::base::problem::{Problem, Problems};
 use crate::equal_states::audit::Subject;
 use crate::equal_states::visibility::{Refusal, Use};
-use crate::runtime::mailbox::{Control, OpenSnapshot};
+use crate::runtime::mailbox::{Control, OpenSnapshot, PageRequest};
 use crate::runtime::pipeline::admission::ClientBucket;
 use crate::runtime::pipeline::hold::Hold;
+use crate::runtime::pipeline::unapplied::Unapplied;
 pub(crate) use crate::runtime::shared::{Closing, LINKS_KEPT, Transition};
 use crate::runtime::shared::{EndGuard, Shared};
 use crate::runtime::snapshot::status::SnapshotInfo;
@@ -32,6 +33,8 @@ use crate::types::error::{
 use crate::types::machine::StateMachine;
 use crate::types::machine::founding::Founding;
 use crate::types::machine::migrations::Migrations;
+#[cfg(feature = "service")]
+use crate::types::machine::watch::WatchedTables;
 use crate::types::metrics::Meters;
 
 /// A node of any state machine. It does not keep the node running.
@@ -141,6 +144,21 @@ impl NodeAccess {
     pub(crate) fn problems(&self) -> &Problems {
         &self.0.problems
     }
+
+    pub(crate) fn unapplied(&self) -> &Unapplied {
+        &self.0.unapplied
+    }
+
+    /// Returns the clock of the first batch in the log's page that begins at `from`.
+    pub(crate) async fn first_clock(&self, from: Slot) -> Result<Option<LogClock>, StreamEnd> {
+        let (answer, page) = oneshot::channel();
+        self.request(Control::Page(PageRequest { from, answer }));
+        let values = self.unless_stopped(page).await.ok_or(StreamEnd::Stopped)??;
+        Ok(values.iter().find_map(|value| match value {
+            Value::Batch(batch) => Some(batch.clock()),
+            Value::Noop | Value::Membership(_) => None,
+        }))
+    }
 }
 
 /// What the node may show of its state, and the facts about that which the service finds.
@@ -167,6 +185,18 @@ impl NodeAccess {
 
     pub(crate) async fn confirm_page(&self, first: Slot) -> Result<(), StreamEnd> {
         until_confirmed(&self.0, Use::Page, first).await
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn watched_tables(&self) -> Option<Arc<dyn WatchedTables>> {
+        self.0.watched_tables()
+    }
+
+    /// Waits until a watch may have rows of the state of `slot`, which are both a page and a read.
+    #[cfg(feature = "service")]
+    pub(crate) async fn confirm_rows(&self, slot: Slot) -> Result<(), Refusal> {
+        self.0.visibility.until_shown(Use::Page, slot).await?;
+        self.0.visibility.until_shown(Use::Read, slot).await
     }
 
     pub(crate) async fn confirm_image(&self, slot: Slot) -> Result<(), Rejection> {

@@ -134,7 +134,7 @@ impl<M: StateMachine> Node<M> {
     /// The stream ends with [`StreamEnd::Trimmed`] at a slot that was trimmed from the log, or that
     /// is in a snapshot from a peer. The consumer must then catch up from the state, and continue with
     /// the slot after it. The node's own snapshot hides, after a restart, only the slots up to the last
-    /// duplicate that it includes.
+    /// duplicate that it includes, and a node that serves a change feed learns those from its peers.
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
         self.read_commands(slot, false)
     }

@@ -3,13 +3,16 @@
 //!
 //! The apply task records them, and [`crate::CommandStream`] leaves them out or marks them. They are rare: most
 //! slots have no entry and cost the apply task nothing. A start replays only a part of the log, and
-//! recalls the rest from the snapshots' note and from the tables.
+//! recalls the rest from the snapshots' note and from the tables. What those lack, an `excerpt` from a peer adds.
 //!
 //! # Invariants
 //!
 //! - A slot is recorded before it is published as applied.
 //! - The record has the unapplied commands of every applied slot after `forgotten`, and answers for no other.
 //! - It never reports an outcome or a level that it does not know.
+
+#[cfg(feature = "service")]
+mod excerpt;
 
 use std::collections::BTreeMap;
 
@@ -28,6 +31,9 @@ pub(crate) struct Unapplied(Mutex<Record>);
 struct Record {
     /// The last slot that was trimmed from the log or restored from a snapshot.
     forgotten: Slot,
+    /// The same, but only since the start. No excerpt brings these slots back: a stream may have read
+    /// their outcomes from a state that was then replaced, and must find them gone.
+    dropped: Slot,
     positions: BTreeMap<Slot, Vec<usize>>,
     /// `errors` and `migrated` are complete after this slot.
     outcomes_after: Slot,
@@ -97,6 +103,7 @@ impl Unapplied {
     /// Drops the entries up to and including `slot`.
     pub(crate) fn forget_through(&self, slot: Slot) {
         let mut record = self.lock();
+        record.dropped = record.dropped.max(slot);
         if slot > record.forgotten {
             record.forgotten = slot;
             record.positions = record.positions.split_off(&slot.next());

@@ -21,6 +21,7 @@ pub(crate) const REPAIR: u64 = 10;
 pub(crate) const DAMAGE: u64 = 11;
 pub(crate) const SURVEY: u64 = 12;
 pub(crate) const FEED: u64 = 13;
+pub(crate) const FEED_HISTORY: u64 = 14;
 
 pub(crate) async fn call(
     switch: &Switch,

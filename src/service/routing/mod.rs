@@ -5,7 +5,7 @@
 //!
 //! A handle's `target` is the local replica if there is one. Otherwise each attempt goes to the
 //! `router`, which picks a host, and there to `serve`. A remote client's attempts reach the router
-//! of its host through the `gateway`.
+//! of its host through the `gateway`, and are `screened` first unless it may do everything.
 
 pub(super) mod connector;
 mod feed;
@@ -16,6 +16,7 @@ mod host_client;
 pub(super) mod lookup;
 mod reads;
 mod router;
+mod screened;
 mod serve;
 mod target;
 mod token;
@@ -34,7 +35,10 @@ use paxos_core::port::ClientLink;
 use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc};
 
-use self::feed::{Budget, Pages};
+pub(super) use self::feed::answer_history_call;
+#[cfg(feature = "tables")]
+pub(crate) use self::feed::WatchPages;
+use self::feed::{Budget, History, Pages};
 use self::gateway::MainGroup;
 pub use self::group::Group;
 pub use self::host_client::{HostClient, connect_host};
@@ -47,6 +51,8 @@ use crate::low_level::remote::client::options::RemoteOptions;
 use crate::low_level::remote::client::routed::Sessions;
 use crate::low_level::remote::server::options::ServeOptions;
 use crate::service::leading::LeaderTasks;
+use crate::service::screen::decode::QueryDecoder;
+use crate::service::screen::{Caller, Screen};
 use crate::service::state::State;
 pub use crate::service::types::{AppType, GroupType, Machine};
 use crate::settings::{Codec, Settings};
@@ -71,6 +77,9 @@ struct Hint {
     timed_out: Option<(ReplicaId, Instant)>,
 }
 
+/// A remote client that waits to be served.
+pub(super) type LinkedClient = (Box<dyn ClientLink>, Caller);
+
 /// A host's state for routing.
 pub(crate) struct Routing {
     state: Arc<State>,
@@ -79,14 +88,17 @@ pub(crate) struct Routing {
     hints: Mutex<BTreeMap<GroupId, Hint>>,
     /// Set once remote clients may use the main group.
     main: OnceLock<MainGroup>,
+    pub(super) main_queries: OnceLock<QueryDecoder>,
+    pub(super) screen: Screen,
     /// Set once the main group has a change feed.
     main_feed: Mutex<Option<Selection>>,
     pages: Arc<Pages>,
     feed_budget: Budget,
+    feed_history: History,
     codec: Codec,
     serve_options: ServeOptions,
     /// Takes the links of remote clients, once they are served.
-    pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
+    pub(super) clients: OnceLock<mpsc::Sender<LinkedClient>>,
 }
 
 impl Routing {
@@ -105,9 +117,12 @@ impl Routing {
             ),
             hints: Mutex::default(),
             main: OnceLock::new(),
+            main_queries: OnceLock::new(),
+            screen: Screen::default(),
             main_feed: Mutex::default(),
             pages: Pages::new(),
             feed_budget: Budget::new(),
+            feed_history: History::default(),
             codec: settings.codec,
             serve_options: settings.remote.clone(),
             clients: OnceLock::new(),

@@ -27,6 +27,7 @@ impl Parts {
         if let Some(groups) = state.groups.get() {
             page.merge(groups.damage_metrics());
         }
+        page.merge(self.routing.feed_metrics());
         page.merge(self.backups.metrics());
         self.metric_sources.append_to(&mut page);
         page.to_string() + self.application_metrics.borrow().as_str()

@@ -6,11 +6,12 @@ use futures::FutureExt as _;
 use futures::future::{join, join_all};
 use paxos::app::Query;
 use paxos::operations::backup::Backup;
+use paxos::service::AppType;
 use paxos::sim::simulate;
 use paxos::tables::{AnyTable, ForEachRow, Migration, MoveRows, Table, Tables, Transaction, View};
 use paxos::types::request::{RequestNumber, SessionRequest};
 use paxos::{
-    AppNode, ClientError, CommandStream, Context, FeedPosition, GroupId, Kinds, Rejection,
+    AppNode, ClientError, CommandStream, Context, FeedPosition, Group, GroupId, Kinds, Rejection,
     StreamEnd, TableApp, TestCluster,
 };
 use paxos_env::fs;
@@ -276,6 +277,76 @@ fn function_gets_the_level_of_each_command_also_later_and_after_a_restart() {
     });
 }
 
+/// Sends a command twice in a session, so that the log has a duplicate.
+async fn execute_twice<A: AppType<Request = u64>>(group: &Group<A>, command: u64) {
+    let session = group.open_session(Duration::from_secs(600)).await.unwrap();
+    let request = RequestNumber::new(1);
+    let name = SessionRequest { session, request, acknowledged_below: request };
+    for _ in 0..2 {
+        group.execute_in_session(name, command).await.unwrap();
+    }
+}
+
+#[test]
+fn feed_resumes_before_a_duplicate_and_a_raise_after_snapshots_and_two_rollouts() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let first = start(&cluster).await.remove(0);
+        let (_, position) = first.query_with_position(Total).await.unwrap();
+        execute_twice(&first.group(), 1).await;
+        let roll_out = async || {
+            let mut nodes = Vec::new();
+            for index in 0..3 {
+                let node = cluster.restart(index, Release::<1>(0)).await.unwrap();
+                node.serve_feed_with_level(|amount, level| Some(amount + 10 * u64::from(level)));
+                nodes.push(node);
+            }
+            nodes
+        };
+
+        let nodes = roll_out().await;
+        eventually("the raise", async || nodes[0].node()?.raise_level(1).await.ok()).await;
+        execute_twice(&nodes[0].group(), 2).await;
+        for node in &nodes {
+            node.read(|_| ()).await.unwrap();
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+
+        roll_out().await;
+        let node = roll_out().await.remove(0);
+        node.execute(3).await.unwrap();
+        let mut feed = node.feed_from(position);
+        for event in [1, 12, 13] {
+            assert_eq!(next(&mut feed).await, Ok(event));
+        }
+    });
+}
+
+#[test]
+fn metric_shows_the_age_of_the_oldest_command_once_the_log_is_trimmed() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let node = start_counters(&cluster).await.remove(0);
+        let history = async || {
+            sleep(Duration::from_secs(10)).await;
+            let page = node.prometheus();
+            let (_, rest) = page.split_once("\npaxos_feed_history_seconds ")?;
+            rest.lines().next()?.parse::<f64>().ok()
+        };
+        assert_eq!(history().await, None);
+        node.serve_feed(Some);
+        node.execute(1).await.unwrap();
+        assert!(history().await.unwrap().is_infinite());
+
+        let snapshot = node.node().unwrap().snapshot().await.unwrap();
+        node.execute(2).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        node.node().unwrap().trim(Some(snapshot.slot)).await.unwrap();
+        let seconds = history().await.unwrap();
+        assert!((29.0..=31.0).contains(&seconds), "{seconds}");
+    });
+}
+
 #[test]
 fn consumers_whose_pages_exceed_the_room_of_their_link_get_every_event() {
     const EVENT_BYTES: usize = 900_000;
@@ -418,6 +489,41 @@ fn feed_ends_only_where_a_migration_has_changed_rows() {
         migrate::<3>(&cluster).await;
         assert_eq!(next(&mut later).await, Ok(3));
         assert_ends(&mut later).await;
+    });
+}
+
+#[test]
+fn created_group_resumes_after_a_rollout_before_more_failures_than_its_tables_store() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let open = |settings| async {
+            let kinds = Kinds::new().tables::<Numbers>("numbers");
+            let kinds = kinds.feed::<Tables<Numbers>, u64>(Some);
+            let node = paxos::Opener::new(settings).kinds(kinds).app(Counter(0)).await?;
+            Ok(paxos::Service::clone(&node))
+        };
+        let mut nodes = cluster.start_with(open).await.unwrap();
+        let id = GroupId::new(1);
+        eventually("a group", async || nodes[0].host().create(id, "numbers").await.ok()).await;
+        let group = nodes[0].host().group::<Tables<Numbers>>(id).await.unwrap();
+        let position = group.feed::<u64>().await.unwrap().position();
+        execute_twice(&group, 1).await;
+        group.execute_all(vec![2; 4200]).await.unwrap();
+
+        for (index, node) in nodes.iter_mut().enumerate() {
+            let replica = node.host().running_node::<Tables<Numbers>>(id).unwrap();
+            replica.client().barrier().await.unwrap();
+            replica.snapshot().await.unwrap();
+            drop(replica);
+            *node = cluster.restart_with(index, open).await.unwrap();
+        }
+
+        let group = nodes[0].host().group::<Tables<Numbers>>(id).await.unwrap();
+        group.execute(3).await.unwrap().unwrap();
+        let mut feed = group.feed_from(position);
+        for number in [1, 2, 3] {
+            assert_eq!(next(&mut feed).await, Ok(number));
+        }
     });
 }
 

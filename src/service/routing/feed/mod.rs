@@ -3,10 +3,13 @@
 //! A consumer asks for the page that begins at its position, and a replica answers once it has applied
 //! that slot. No node remembers a consumer, so any can answer the next request. `serve` finds a
 //! replica, `pages` lets consumers share the requests and their answers, and `budget` limits their memory.
+//! `history` keeps the past of a feed through restarts. A `watch` on tables gets its pages in the same way.
 
 mod budget;
+mod history;
 mod pages;
 mod serve;
+mod watch;
 mod wire;
 
 use core::time::Duration;
@@ -20,8 +23,12 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 pub(super) use self::budget::Budget;
+pub(super) use self::history::History;
+pub(crate) use self::history::answer_history_call;
 pub(super) use self::pages::Pages;
 use self::pages::{Asker, Fetched, Pending};
+#[cfg(feature = "tables")]
+pub(crate) use self::watch::WatchPages;
 use super::frame::Origin;
 use super::target::{Hosted, Pinned, Target};
 use super::versions::LogId;
@@ -61,7 +68,7 @@ impl Source {
         Box::pin(async move {
             let asker = source.asker();
             let fetched = match source {
-                Self::Host(routing, _) => routing.fetch_page(asker, from).await,
+                Self::Host(routing, _) => routing.fetch_page(asker, from, None).await,
                 Self::Remote(channel, _) => {
                     let operation = Operation::Feed(wire::encode_position(from));
                     let deadline = time::now() + PAGE_TIMEOUT;

@@ -1,15 +1,17 @@
 //! Nodes of [`paxos::open`], for `--app`: in this process, or each in its own.
 
 use std::error::Error;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bench_keys::Keys;
+use futures::future::try_join_all;
 use paxos::app::Query;
 use paxos::bench::{Answer, Bench, Caller};
 use paxos::low_level::node::Node;
 use paxos::service::{AppType, GroupError};
-use paxos::tables::Tables;
+use paxos::tables::{Tables, Watch};
 use paxos::types::cluster::GroupId;
 use paxos::types::metrics::Metrics;
 use paxos::{AppNode, Group, Settings, TestCluster, async_trait};
@@ -17,7 +19,10 @@ use paxos_benches::cluster::Plan;
 use tokio::sync::Mutex;
 
 use crate::client::Mix;
-use crate::records::{Command, Get, IndexedRecords, Record, Records, StoredRecords};
+use crate::consumers::{Consumers, watcher};
+use crate::records::{
+    Command, Get, IndexedRecords, RECORDS, Record, Records, StoredRecords, WatchedRecords,
+};
 use crate::runtime::OwnRuntime;
 use crate::transports::Transport;
 
@@ -50,6 +55,8 @@ pub(crate) enum StateType {
     Indexed,
     /// That table as a queue: each write removes the first row, and adds a last one
     Queue,
+    /// That table, which --consumers watch in place of the feed
+    Watched,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +81,7 @@ impl AppPlan {
         match self.state {
             StateType::Hash => Some(Records::new(self.forks)),
             StateType::Rpds => Some(Records::persistent()),
-            StateType::Tables | StateType::Indexed | StateType::Queue => None,
+            StateType::Tables | StateType::Indexed | StateType::Queue | StateType::Watched => None,
         }
     }
 
@@ -108,11 +115,11 @@ pub(crate) trait Apps {
     fn caller(&self, index: usize, mix: &Mix) -> Caller;
     /// Returns a caller with a new connection of [`paxos::connect`].
     async fn connect(&self, mix: &Mix) -> Result<Caller, String>;
-    /// Returns `count` callers that each wait for the next command of a feed of their own.
+    /// Returns callers that each wait for the next news of their own feed or watch.
     /// They share `links` remote connections, or else use all nodes.
     async fn consumers(
         &self,
-        count: usize,
+        consumers: Consumers,
         links: Option<usize>,
     ) -> Result<Vec<Caller>, Box<dyn Error>>;
     fn watch(&self, bench: Bench) -> Bench;
@@ -137,6 +144,11 @@ pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Bo
         let nodes = cluster.start_tables::<IndexedRecords>().await?;
         return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
     }
+    if app.state == StateType::Watched {
+        let nodes = cluster.start_tables::<WatchedRecords>().await?;
+        let nodes = Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?;
+        return Ok(Box::new(nodes.with_watches()));
+    }
     let Some(records) = app.records() else {
         let nodes = cluster.start_tables::<StoredRecords>().await?;
         return Ok(Box::new(Nodes::fill(app, cluster.settings(0), Some(cluster), nodes).await?));
@@ -150,6 +162,11 @@ pub(crate) fn serve(app: AppPlan) -> ExitCode {
     paxos::process::run(async |process| {
         if app.state == StateType::Indexed {
             let node = paxos::open_tables::<IndexedRecords>(process.settings()).await?;
+            node.serve_queries::<Get>();
+            return Ok(node.host());
+        }
+        if app.state == StateType::Watched {
+            let node = paxos::open_tables::<WatchedRecords>(process.settings()).await?;
             node.serve_queries::<Get>();
             return Ok(node.host());
         }
@@ -173,6 +190,10 @@ pub(crate) async fn connect(
     if app.state == StateType::Indexed {
         let nodes = Nodes::<Tables<IndexedRecords>>::fill(app, settings, None, Vec::new());
         return Ok(Box::new(nodes.await?));
+    }
+    if app.state == StateType::Watched {
+        let nodes = Nodes::<Tables<WatchedRecords>>::fill(app, settings, None, Vec::new());
+        return Ok(Box::new(nodes.await?.with_watches()));
     }
     if matches!(app.state, StateType::Tables | StateType::Queue) {
         let nodes = Nodes::<Tables<StoredRecords>>::fill(app, settings, None, Vec::new());
@@ -243,13 +264,23 @@ where
     })
 }
 
+type BeginWatch<A> = fn(&Group<A>, Range<u64>) -> Watch<u64, Record>;
+
 struct Nodes<A: AppType> {
     plan: AppPlan,
     /// Empty if the nodes run elsewhere.
     handles: Vec<AppNode<A>>,
     load_runtime: Option<OwnRuntime>,
     client_settings: Settings,
+    /// Present if the records may be watched.
+    begin_watch: Option<BeginWatch<A>>,
     _cluster: Option<TestCluster>,
+}
+
+impl Nodes<Tables<WatchedRecords>> {
+    fn with_watches(self) -> Self {
+        Self { begin_watch: Some(|group, keys| group.watch(RECORDS, keys)), ..self }
+    }
 }
 
 impl<A: AppType<Request = Command>> Nodes<A>
@@ -274,7 +305,14 @@ where
         }
 
         let load_runtime = plan.has_load_runtime.then(|| OwnRuntime::new(1)).transpose()?;
-        Ok(Self { plan, handles, load_runtime, client_settings, _cluster: cluster })
+        Ok(Self {
+            plan,
+            handles,
+            load_runtime,
+            client_settings,
+            begin_watch: None,
+            _cluster: cluster,
+        })
     }
 
     fn replicas(&self) -> impl Iterator<Item = &Node<A::Machine>> {
@@ -320,19 +358,30 @@ where
 
     async fn consumers(
         &self,
-        count: usize,
+        consumers: Consumers,
         links: Option<usize>,
     ) -> Result<Vec<Caller>, Box<dyn Error>> {
         let mut clients = Vec::new();
         for _ in 0..links.unwrap_or(0) {
             clients.push(paxos::connect::<A>(self.client_settings.clone()).await?);
         }
+        if let Some(begin_watch) = self.begin_watch {
+            let watchers = consumers.keys(self.plan.entries).enumerate().map(|(index, keys)| {
+                let group = match links {
+                    Some(links) => clients[index % links].group(),
+                    None => self.handles[index % self.handles.len()].group(),
+                };
+                watcher(begin_watch(&group, keys))
+            });
+            return try_join_all(watchers).await;
+        }
+
         for node in &self.handles {
             node.serve_feed(Some);
         }
 
         let mut callers = Vec::new();
-        for index in 0..count {
+        for index in 0..consumers.count {
             let feed = match links {
                 Some(links) => clients[index % links].feed::<Command>().await?,
                 None => self.handles[index % self.handles.len()].commands().await?,
@@ -354,7 +403,7 @@ where
 
     async fn stop(&self) -> Result<(), String> {
         let shutdowns = self.handles.iter().map(|node| node.shutdown());
-        let stopped = futures::future::try_join_all(shutdowns).await;
+        let stopped = try_join_all(shutdowns).await;
         stopped.map(drop).map_err(|error| format!("a node stopped: {error}"))
     }
 }

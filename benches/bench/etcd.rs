@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 use tonic::{Request, Status};
 
 use crate::client::Mix;
+use crate::consumers::Consumers;
 
 /// etcd's default limit on the operations of a transaction.
 const FILL_STEP: u64 = 128;
@@ -98,17 +99,18 @@ impl Etcd {
         Ok(Answer::Writes(count as u32))
     }
 
-    /// Returns `count` callers that each wait for the next events of their own watch of all keys.
+    /// Returns callers that each wait for the next events of their own watch.
     pub(crate) async fn watchers(
         &self,
-        count: usize,
+        consumers: Consumers,
         links: usize,
     ) -> Result<Vec<Caller>, Box<dyn Error>> {
         let mut callers = Vec::new();
-        for client in self.connect(links).await?.iter().cycle().take(count) {
+        let clients = self.connect(links).await?;
+        for (keys, client) in consumers.keys(self.entries).zip(clients.iter().cycle()) {
             let request = WatchCreateRequest {
-                key: key(0),
-                range_end: key(self.entries),
+                key: key(keys.start),
+                range_end: key(keys.end),
                 ..WatchCreateRequest::default()
             };
             let watching = client.watch_of(request).await?;

@@ -13,6 +13,7 @@
 mod allocations;
 mod apps;
 mod client;
+mod consumers;
 mod contrast;
 mod created;
 mod etcd;
@@ -136,8 +137,8 @@ async fn run_cluster(
     let row = |measurement| Row::new(measurement, options.payloads[0]);
     let rows = match options.scenario {
         Scenario::Nothing | Scenario::NextRelease => rows(options, &target).await?,
-        Scenario::Consumers(count) => {
-            let measurements = trial.measure_consumers(&target, load, count).await;
+        Scenario::Consumers(consumers) => {
+            let measurements = trial.measure_consumers(&target, load, consumers).await;
             measurements.map_err(|error| error.to_string())?.map(row).into()
         }
         Scenario::Fault(fault) => {
@@ -326,6 +327,7 @@ fn setting(options: &Options) -> String {
             StateType::Tables => "an on-disk",
             StateType::Indexed => "an indexed on-disk",
             StateType::Queue => "a queueing on-disk",
+            StateType::Watched => "a watched on-disk",
         };
         words.push(format!("{kind} app of {} records, {:?} commands", app.entries, app.commands));
         if app.keys != Keys::Sequential {

@@ -16,6 +16,7 @@ use paxos_benches::cluster::Plan;
 
 use crate::apps::{AppPlan, CommandType, StateType};
 use crate::client::{Mix, payload};
+use crate::consumers::Consumers;
 use crate::etcd::Etcd;
 use crate::fault::Fault;
 use crate::target::{LINKS_MAX, Placement};
@@ -34,6 +35,7 @@ Examples:
   bench --app record --state indexed --entries 1000000 --keys zipf --seconds 60 --html bench.html
   bench --app record --entries 1000000 --next-release
   bench --app record --payload 256 --clients 64 --consumers 100
+  bench --app record --state watched --connect --clients 64 --consumers 100 --own-keys
   bench --app record --payload 256 --groups 1000 --entries 10 --repeat 3
   bench --app record --serve
   bench --app record --connect --payload 256 --clients 1,64,1024
@@ -76,7 +78,7 @@ const IN_PROCESS: [&str; 18] = [
 const LOW_LEVEL: [&str; 5] = ["round_trip", "lease", "single", "fault", "slow_follower"];
 
 /// Options that need the nodes and their clients in one process.
-const ONE_PROCESS: [&str; 12] = [
+const ONE_PROCESS: [&str; 16] = [
     "replicas",
     "groups",
     "transport",
@@ -85,14 +87,19 @@ const ONE_PROCESS: [&str; 12] = [
     "remote",
     "spread",
     "at",
-    "scenario",
+    "fault",
+    "flood",
+    "light_writer",
+    "slow_follower",
+    "next_release",
     "metrics",
     "snapshot_every",
     "queue_delay_max",
 ];
 
 /// Options of a load and its report, which a node does not have.
-const CLIENT_ONLY: [&str; 15] = [
+const CLIENT_ONLY: [&str; 16] = [
+    "consumers",
     "command_micros",
     "query_micros",
     "connect",
@@ -310,6 +317,9 @@ struct Cli {
     #[arg(long, value_name = "N", group = "scenario", help_heading = "Scenarios")]
     #[arg(value_parser = within(1..=65_536_usize), requires = "keyed", conflicts_with = "reads")]
     consumers: Option<usize>,
+    /// Divide the keys among the consumers, so that each watches a range of its own
+    #[arg(long, requires = "consumers", help_heading = "Scenarios")]
+    own_keys: bool,
     /// Instead of a load, time the work of tables on all rows: inserts and scans,
     /// and then a release's index on each node, its migration and its timers
     #[arg(verbatim_doc_comment)]
@@ -352,7 +362,7 @@ pub(crate) enum Scenario {
     /// Writes per second at another node.
     LightWriter(u32),
     SlowFollower,
-    Consumers(usize),
+    Consumers(Consumers),
     NextRelease,
 }
 
@@ -497,6 +507,13 @@ impl Cli {
             return Err("these commands have no keys: --keys needs --app record, or --reads");
         }
 
+        if self.own_keys && self.state != StateType::Watched {
+            return Err("a feed has all keys: --own-keys needs --state watched, or --etcd");
+        }
+        if self.state == StateType::Watched && commands != CommandType::Record {
+            return Err("these commands change no row: --state watched needs --app record");
+        }
+
         let is_put = commands == CommandType::Record && self.state != StateType::Queue;
         if self.command_micros > 0 && !is_put {
             return Err("--command-micros needs --app record, without --state queue");
@@ -553,7 +570,8 @@ impl Cli {
             (.., true) => Ok(Scenario::SlowFollower),
             _ if self.next_release => Ok(Scenario::NextRelease),
             (None, None, false) => {
-                let consumers = self.consumers.map(Scenario::Consumers);
+                let consumers = |count| Consumers { count, has_own_keys: self.own_keys };
+                let consumers = self.consumers.map(consumers).map(Scenario::Consumers);
                 Ok(self
                     .light_writer
                     .map(Scenario::LightWriter)
@@ -695,6 +713,8 @@ mod tests {
             ("--together 4 --single", "cannot be used with '--single'"),
             ("--reads 5 --consistency none", "expected linearizable"),
             ("--consumers 3", "--app <TYPE>"),
+            ("--app record --consumers 3 --own-keys", "needs --state watched"),
+            ("--app vec --state watched", "needs --app record"),
             ("--app record --next-release --remote", "cannot be used with '--remote"),
             ("--etcd a:1 --kv a:2", "cannot be used with '--kv"),
             ("--kv a:1 --storage wal", "cannot be used with '--storage"),

@@ -156,6 +156,21 @@ impl TableApp for StoredRecords {
     }
 }
 
+/// Like [`StoredRecords`], with a table that may be watched. The other loads must not pay for that.
+pub(crate) struct WatchedRecords;
+
+impl TableApp for WatchedRecords {
+    type Command = Command;
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&RECORDS];
+    const WATCHED: &[&dyn AnyTable] = &[&RECORDS];
+
+    fn apply(tx: &mut Transaction, cx: &Context, command: Command) -> Result<(), ()> {
+        StoredRecords::apply(tx, cx, command)
+    }
+}
+
 /// Like [`StoredRecords`], with two indexes that each update changes.
 pub(crate) struct IndexedRecords;
 

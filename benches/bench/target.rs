@@ -11,6 +11,7 @@ use paxos_benches::kv::Connection;
 
 use crate::apps::Apps;
 use crate::client::{self, Mix};
+use crate::consumers::Consumers;
 use crate::created::CreatedGroups;
 use crate::etcd::Etcd;
 use crate::groups::Hosts;
@@ -152,18 +153,18 @@ impl Target {
         Ok(callers)
     }
 
-    /// Creates `count` callers that each follow all writes.
+    /// Creates the callers that follow the writes.
     pub(crate) async fn consumers(
         &self,
-        count: usize,
+        consumers: Consumers,
         links: Option<usize>,
     ) -> Result<Vec<Caller>, Box<dyn Error>> {
-        let links = links_of(count, links);
+        let links = links_of(consumers.count, links);
         match self {
             Self::Apps { apps, is_remote } => {
-                apps.consumers(count, is_remote.then_some(links)).await
+                apps.consumers(consumers, is_remote.then_some(links)).await
             }
-            Self::Etcd(etcd) => etcd.watchers(count, links).await,
+            Self::Etcd(etcd) => etcd.watchers(consumers, links).await,
             Self::Nodes(_)
             | Self::ClientPorts(..)
             | Self::Hosts(_)

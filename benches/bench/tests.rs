@@ -75,7 +75,7 @@ async fn next_release_handles_every_row_in_each_step() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_get_the_writes() {
-    for flag in ["", " --remote"] {
+    for flag in ["", " --remote", " --remote --state watched --entries 3 --own-keys"] {
         let line = format!("--smoke --app record --replicas 1 --clients 1 --consumers 3{flag}");
         let report = run(&line).await;
 

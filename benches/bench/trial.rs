@@ -7,6 +7,7 @@ use paxos::bench::{Bench, Load, Measurement, Running};
 
 use crate::allocations;
 use crate::client::Mix;
+use crate::consumers::Consumers;
 use crate::report::Row;
 use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
@@ -45,14 +46,15 @@ impl Trial {
         self.measure_row(target, load).await.map(|row| row.measurement)
     }
 
-    /// Measures a load, and then the deliveries to `count` consumers that follow its writes.
+    /// Measures a load, and then the deliveries to the consumers that follow its writes.
     pub(crate) async fn measure_consumers(
         &self,
         target: &Target,
         load: Load,
-        count: usize,
+        consumers: Consumers,
     ) -> Result<[Measurement; 2], Box<dyn Error>> {
-        let consumers = Bench::new(target.consumers(count, self.links).await?);
+        let count = consumers.count;
+        let consumers = Bench::new(target.consumers(consumers, self.links).await?);
         let reading = Load::closed(count).warm_up(load.warm_up);
         let (writers, readers) =
             tokio::join!(self.start(target, load, load.clients), consumers.start(reading));

@@ -1,4 +1,4 @@
-"""The rows of `consistent-core` beside etcd, and the feed. The same `bench` loads every store."""
+"""The rows of `consistent-core`, feeds and watches beside etcd. One `bench` loads every store."""
 
 import dataclasses
 import json
@@ -10,10 +10,13 @@ from pathlib import Path
 from . import nodes
 from .processes import Cluster, Server, address, request
 from .programs import Build, find, shared
-from .rows import MILLISECONDS, SERVERS, Figure, Reference, Row, Section, remote
+from .rows import MILLISECONDS, SERVERS, WATCHES, Figure, Reference, Row, Section, remote
 
 OURS = "consistent-core"
 ETCD = "etcd"
+WATCHED = "--app record --state watched"
+# One for each of the most watches.
+WATCHED_KEYS = 1000
 
 
 def serves(server: Server) -> bool:
@@ -59,13 +62,13 @@ def store(build: Build, name: str, entries: int) -> Cluster:
 
 
 @shared
-def bench(build: Build, name: str, entries: int, arguments: str) -> Figure:
+def bench(build: Build, name: str, entries: int, arguments: str, keys: str = "uniform") -> Figure:
     """A lone client uses the leader, and several use all members."""
     cluster = store(build, name, entries)
     is_lone = "--clients 1 " in f"{arguments} "
     servers = filter(leads, cluster.servers) if is_lone else cluster.servers
     arguments += f" --etcd {','.join(address(server.port) for server in servers)}"
-    arguments += f" --entries {build.size(entries)} --keys uniform --payload 256"
+    arguments += f" --entries {build.size(entries)} --keys {keys} --payload 256"
 
     return nodes.served(cluster, lambda: build.report(load_generator(build), arguments))
 
@@ -142,5 +145,40 @@ def feeds() -> Iterator[Row]:
         yield Row("`App`: feed", size, watches.unit, feed)
 
 
+@shared
+def watched_nodes(build: Build) -> Cluster:
+    cluster = Cluster(build)
+    cluster.start_services(lambda _: [build.program("bench"), *WATCHED.split(), "--serve"])
+    return cluster
+
+
+def watch_tables(build: Build, arguments: str) -> Figure:
+    cluster = watched_nodes(build)
+    arguments += f" {WATCHED} --connect --entries {build.size(WATCHED_KEYS)} --payload 256"
+    program = build.program("bench")
+    variables = cluster.client_variables()
+    return nodes.served(cluster, lambda: build.report([program], arguments, 1, **variables))
+
+
+def table_watches() -> Iterator[Row]:
+    """Both sides write the keys in turn, because a run ends only with each watch's next change."""
+    for count, prefixes, flag in [
+        (1, "", ""),
+        (100, ", one prefix", ""),
+        (1000, ", one prefix", ""),
+        (100, ", a prefix each", " --own-keys"),
+        (1000, ", a prefix each", " --own-keys"),
+    ]:
+        size = f"{count:,} remote watch{'es' * (count > 1)}{prefixes}"
+        arguments = f"--clients 64 --consumers {count}{flag}"
+        ours = without_latency(partial(watch_tables, arguments=arguments))
+        theirs = partial(
+            bench, name=ETCD, entries=WATCHED_KEYS, arguments=arguments, keys="sequential"
+        )
+        peer = Reference(ETCD, without_latency(theirs), 3)
+        yield Row("Tables: watches", size, "deliveries/s", ours, peer, WATCHES)
+
+
 def sections() -> list[Section]:
-    return [list(requests()), whole_store(10_000), whole_store(200_000), list(feeds())]
+    stores = [whole_store(10_000), whole_store(200_000)]
+    return [list(requests()), *stores, list(feeds()), list(table_watches())]

@@ -14,12 +14,13 @@ COSTS = {MILLISECONDS, FRAMES, SYNCS}
 
 WRITES = "Writes"
 READS = "Reads"
+WATCHES = "Watches"
 TRANSPORTS = "Transports"
 GROUPS = "Many groups"
 PAUSES = "Pauses"
 SERVERS = "The bundled servers"
 # The parts of the manual's table, in its order.
-TOPICS = [WRITES, READS, TRANSPORTS, GROUPS, PAUSES, SERVERS]
+TOPICS = [WRITES, READS, WATCHES, TRANSPORTS, GROUPS, PAUSES, SERVERS]
 
 
 @dataclass(frozen=True)

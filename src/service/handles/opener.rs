@@ -85,16 +85,21 @@ impl Opener {
         Self { screen: Some(ScreenFunction(Box::new(screen))), ..self }
     }
 
-    async fn start(
+    /// Not an `async fn`, whose future would hold another copy of the settings.
+    fn start(
         self,
         launch: impl FnOnce(Kinds) -> Launch,
-    ) -> Result<(Arc<Parts>, AbortOnDrop), ServiceError> {
-        let (parts, runner) = runner::start(self.settings, launch(self.kinds)).await?;
-        // No client is served before the caller has the handle, so none gets past the function.
-        if let Some(screen) = self.screen {
-            parts.routing.screen.function.get_or_init(|| screen);
+    ) -> impl Future<Output = Result<(Arc<Parts>, AbortOnDrop), ServiceError>> {
+        let starting = runner::start(self.settings, launch(self.kinds));
+        let screen = self.screen;
+        async move {
+            let (parts, runner) = starting.await?;
+            // No client is served before the caller has the handle, so none gets past the function.
+            if let Some(screen) = screen {
+                parts.routing.screen.function.get_or_init(|| screen);
+            }
+            Ok((parts, runner))
         }
-        Ok((parts, runner))
     }
 
     /// Starts a replica of `state`, as [`open`](crate::open) does.

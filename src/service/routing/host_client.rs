@@ -134,7 +134,7 @@ enum Expected<'a> {
 impl HostClient {
     async fn connect(settings: Settings, wanted: Wanted) -> Result<Self, ServiceError> {
         let codec = settings.codec;
-        let link = Link::open(settings.clone(), wanted).await?;
+        let link = Box::pin(Link::open(settings.clone(), wanted)).await?;
         let connecting = tokio::sync::Mutex::default();
         let watched = WatchedCluster { settings, link: Mutex::new(link.clone()), connecting };
         Ok(Self { link, watched: Arc::new(watched), pages: Pages::new(), codec })

@@ -242,7 +242,7 @@ fn range_and_slots_of_several_pages_arrive_whole_under_steady_writes() {
                     updates.replace(updates.get() + 1) == 0
                 );
                 update.apply_to(&mut copy);
-                assert_eq!(copy.len(), COUNT.into());
+                assert_eq!(copy.len(), usize::from(COUNT));
                 assert_eq!(copy[&(0, 0)].0, copy[&(0, COUNT - 1)].0);
             }
             assert!(copy.values().all(|row| row.0 == u64::MAX && row.1.len() == BYTES));
@@ -314,6 +314,7 @@ fn watches_of_a_created_group_follow_its_replica_to_another_host() {
         };
         let hosts = try_join_all((0..3).map(open)).await.unwrap();
         try_join_all(hosts.iter().map(paxos::HostService::ready)).await.unwrap();
+        hosts.iter().for_each(paxos::HostService::serve_clients);
         let id = GroupId::new(1);
         eventually("a group", async || hosts[0].create(id, "sheet").await.ok()).await;
 

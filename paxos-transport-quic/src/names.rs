@@ -106,20 +106,30 @@ pub(crate) fn check_allowed(
     }
 
     let names = as_written(certificate);
-    let mut domains = names.iter().filter_map(|name| Some(name.split_once('.')?.1));
-    let has_name = |entry: &String| match entry.parse::<IpAddr>() {
-        Ok(_) => is_valid_for(certificate, entry),
-        Err(_) => names.contains(entry),
-    };
-    if allowed.iter().any(has_name)
-        || domains.any(|domain| allowed.contains(&format!("*.{domain}")))
-    {
+    let has_address =
+        |entry: &String| entry.parse::<IpAddr>().is_ok() && is_valid_for(certificate, entry);
+    if names.iter().any(|name| is_listed(name, allowed)) || allowed.iter().any(has_address) {
         return Ok(());
     }
     Err(Rejection::Other(format!(
         "its certificate has none of the allowed {role} names; its DNS names are [{}]",
         names.join(", ")
     )))
+}
+
+/// Returns the first DNS name that the list allows. The list does not vouch for the others, which the
+/// authority may certify for anyone.
+pub(crate) fn first_allowed(
+    certificate: &CertificateDer<'_>,
+    allowed: &[String],
+) -> Option<String> {
+    as_written(certificate).into_iter().find(|name| allowed.is_empty() || is_listed(name, allowed))
+}
+
+fn is_listed(name: &String, allowed: &[String]) -> bool {
+    let wildcard = name.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+    (allowed.contains(name) && name.parse::<IpAddr>().is_err())
+        || wildcard.is_some_and(|wildcard| allowed.contains(&wildcard))
 }
 
 #[cfg(test)]

@@ -56,12 +56,12 @@ use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::process::LogFormat;
 pub use self::secret::Secret;
-pub use paxos_transport_quic::Rights;
 use crate::equal_states::audit::AuditOptions;
 use crate::low_level::host::HostOptions;
 use crate::low_level::remote::server::options::ServeOptions;
 use crate::operations::backup_store::BackupOptions;
 use crate::types::options::NodeOptions;
+pub use paxos_transport_quic::Rights;
 
 /// Everything needed to start a node or connect a remote client.
 ///

@@ -32,7 +32,7 @@ const DERIVED_CERTIFICATES_MAX: usize = 6;
 pub struct Holder {
     /// Whether they are a node's.
     pub is_node: bool,
-    /// The name in a named secret, or a certificate's first DNS name.
+    /// The name in a named secret, or a certificate's first allowed DNS name.
     pub name: Option<String>,
     /// What it may do as a client.
     pub rights: Rights,
@@ -93,16 +93,16 @@ impl Policy {
                 None => verify_derived(clients, chain, now).map(|()| unrestricted(false, None)),
             },
             Self::Authority { roots, member_names, client_names } => {
-                let name = || names::as_written(chain.0).into_iter().next();
+                let name = |allowed: &[String]| names::first_allowed(chain.0, allowed);
                 match authority::verify(roots, chain, now, SERVER_AUTH) {
                     Ok(_) if names::check_allowed(chain.0, member_names, "member").is_ok() => {
-                        return Ok(unrestricted(true, name()));
+                        return Ok(unrestricted(true, name(member_names)));
                     }
                     Err(Rejection::Usage(_)) => authority::verify(roots, chain, now, CLIENT_AUTH)?,
                     verified => verified?,
                 };
                 names::check_allowed(chain.0, client_names, "member or client")?;
-                Ok(unrestricted(false, name()))
+                Ok(unrestricted(false, name(client_names)))
             }
         }
     }
@@ -145,19 +145,23 @@ mod tests {
     use crate::{ClusterCredentials, Identity};
 
     #[test]
-    fn certificate_is_known_by_its_first_dns_name() {
+    fn certificate_is_known_by_its_first_allowed_dns_name() {
         let mut issuer = rcgen::CertificateParams::default();
         issuer.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let issuer =
             rcgen::CertifiedIssuer::self_signed(issuer, rcgen::KeyPair::generate().unwrap())
                 .unwrap();
         let roots = authority::roots_of(vec![issuer.der().clone()]).unwrap();
-        let policy =
-            Policy::Authority { roots, member_names: Vec::new(), client_names: Vec::new() };
 
-        for (names, expected) in
-            [(&["10.0.0.1", "Edge.svc", "web.svc"][..], Some("edge.svc")), (&["10.0.0.1"], None)]
-        {
+        for (names, allowed, expected) in [
+            (&["10.0.0.1", "Edge.svc", "web.svc"][..], None, Some("edge.svc")),
+            (&["10.0.0.1"], None, None),
+            (&["admin.other", "web.svc"], Some("*.svc"), Some("web.svc")),
+            (&["admin.other", "10.0.0.1"], Some("10.0.0.1"), None),
+        ] {
+            let client_names = allowed.into_iter().map(str::to_owned).collect();
+            let policy =
+                Policy::Authority { roots: roots.clone(), member_names: Vec::new(), client_names };
             let names: Vec<_> = names.iter().map(ToString::to_string).collect();
             let mut client = rcgen::CertificateParams::new(names).unwrap();
             client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];

@@ -35,9 +35,9 @@ use paxos_core::port::ClientLink;
 use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc};
 
-pub(super) use self::feed::answer_history_call;
 #[cfg(feature = "tables")]
 pub(crate) use self::feed::WatchPages;
+pub(super) use self::feed::answer_history_call;
 use self::feed::{Budget, History, Pages};
 use self::gateway::MainGroup;
 pub use self::group::Group;

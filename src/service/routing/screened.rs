@@ -23,7 +23,8 @@ use super::{MAIN_GROUP, NO_MAIN_GROUP, Routing};
 use crate::low_level::remote::after;
 use crate::low_level::remote::server::executor::{Executor, NO_QUERIES, Requester, Runner};
 use crate::low_level::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
-use crate::service::screen::decode::{CommandScreen, QueryDecoder, Stop};
+use crate::runtime::compat::without_defaults;
+use crate::service::screen::decode::{CommandScreen, QueryDecoder, Rewritten, Stop};
 use crate::service::screen::{self, Caller};
 use crate::types::error::{ClientError, Incompatibility, Rejection};
 use crate::types::machine::watch::WatchRequest;
@@ -101,7 +102,7 @@ impl Screened {
     }
 
     /// Shows the operation to the function, and makes it the one to execute.
-    fn show(&self, subject: &Subject<'_>, operation: &mut Operation) -> Result<(), Stop> {
+    fn show(&self, subject: &Subject<'_>, operation: &mut Operation) -> Result<Rewritten, Stop> {
         let group = subject.group;
         let ask =
             |request: screen::Request<'_>| self.routing.screen.ask(&self.caller, group, request);
@@ -111,7 +112,7 @@ impl Screened {
                 if let Some(name) = name {
                     name.session = self.own_session(group, name.session)?;
                 }
-                (subject.commands)(self.routing.codec, payload, &ask)?;
+                return (subject.commands)(self.routing.codec, payload, &ask);
             }
             Operation::Open(session, _) | Operation::Close(session) => {
                 *session = self.own_session(group, *session)?;
@@ -129,7 +130,7 @@ impl Screened {
             // These show a type's name and a slot, and nothing of the state.
             Operation::Describe | Operation::Wait(_) => {}
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Returns the id that the caller's session has in the log. Whoever could name another's session
@@ -150,19 +151,37 @@ impl Screened {
         }
     }
 
-    async fn judge(&self, request: &mut Request) -> Result<(), Stop> {
+    async fn judge(&self, request: &mut Request) -> Result<Rewritten, Stop> {
         if !self.check_rights(request)? {
-            return Ok(());
+            return Ok(None);
         }
         self.show(&self.subject(request).await?, &mut request.operation)
     }
 
     /// Like [`Screened::judge`], for a request that names no group, and so never waits.
-    fn judge_unrouted(&self, request: &mut Request) -> Result<(), Stop> {
+    fn judge_unrouted(&self, request: &mut Request) -> Result<Rewritten, Stop> {
         if !self.check_rights(request)? {
-            return Ok(());
+            return Ok(None);
         }
         self.show(&self.main()?, &mut request.operation)
+    }
+
+    /// Executes a request that the function has let pass.
+    async fn pass(&self, mut request: Request, from: Requester, rewritten: Rewritten) -> Outcome {
+        let Some(schema) = rewritten else { return self.gateway.execute(request, from).await };
+        // The command has gained this release's new fields, which a replica on another host may not
+        // know. The client cannot remove what it has not sent.
+        loop {
+            let outcome = self.gateway.execute(request.clone(), from).await;
+            if let Err(ClientError::Rejected(Rejection::Unsupported(why))) = &outcome
+                && let Operation::Command(_, payload) = &mut request.operation
+                && let Some(stripped) = without_defaults(schema, payload, &why.what)
+            {
+                *payload = stripped;
+            } else {
+                return outcome;
+            }
+        }
     }
 
     fn outcome_of(&self, stop: Stop, requester: Requester) -> Outcome {
@@ -183,8 +202,9 @@ impl Screened {
 impl Executor for Screened {
     fn execute(&self, mut request: Request, requester: Requester) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
-            let Err(stop) = self.judge(&mut request).await else {
-                return self.gateway.execute(request, requester).await;
+            let stop = match self.judge(&mut request).await {
+                Ok(rewritten) => return self.pass(request, requester, rewritten).await,
+                Err(stop) => stop,
             };
 
             let unread = self.outcome_of(stop, requester)?;
@@ -216,7 +236,8 @@ struct ScreenedRunner<'a> {
 impl Runner for ScreenedRunner<'_> {
     fn push(&mut self, mut request: Request, requester: Requester) {
         match self.screened.judge_unrouted(&mut request) {
-            Ok(()) => self.gateway.push(request, requester),
+            // This host's replica removes the defaults that other members do not know.
+            Ok(_) => self.gateway.push(request, requester),
             Err(stop) => {
                 self.stopped.push_back((request.number, self.screened.outcome_of(stop, requester)));
             }

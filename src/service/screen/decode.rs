@@ -18,6 +18,7 @@ use crate::app::{QueryHandler, Read};
 use crate::runtime::compat;
 use crate::runtime::wire::payload::{self, Payload};
 use crate::settings::Codec;
+use crate::types::codec::inspector::Schema;
 use crate::types::codec::{
     Cbor, CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Limits, Postcard, checked,
 };
@@ -50,14 +51,17 @@ impl From<CodecError> for Stop {
 type Ask<'a> = &'a dyn Fn(Request<'_>) -> Result<(), Rejection>;
 
 /// [`screen_commands`] for one type of state machine.
-pub(crate) type CommandScreen = fn(Codec, &mut Payload, Ask<'_>) -> Result<(), Stop>;
+pub(crate) type CommandScreen = fn(Codec, &mut Payload, Ask<'_>) -> Result<Rewritten, Stop>;
+
+/// The schema with which this release has encoded a command again, if it has and the codec has one.
+pub(crate) type Rewritten = Option<Schema>;
 
 /// Shows each command to `ask`, and replaces those that it changes.
 pub(crate) fn screen_commands<M: StateMachine>(
     codec: Codec,
     payload: &mut Payload,
     ask: Ask<'_>,
-) -> Result<(), Stop> {
+) -> Result<Rewritten, Stop> {
     let codec: &dyn CommandCodec<M::Command> = match codec {
         Codec::Cbor => &Cbor,
         Codec::Postcard => &Postcard,
@@ -85,7 +89,7 @@ pub(crate) fn screen_commands<M: StateMachine>(
     } else if has_changes {
         *payload = payload.with_commands(commands);
     }
-    Ok(())
+    Ok(codec.inspector().filter(|_| has_changes).map(|inspector| inspector.schema))
 }
 
 fn decode_command<M: StateMachine>(

@@ -36,8 +36,8 @@ impl Caller {
         Self { holder, address }
     }
 
-    /// Returns the name in its [secret](crate::Secret::for_named_client), or the first DNS name of its
-    /// certificate, in lower case. The cluster's secret and the plain client secret have none.
+    /// Returns the name in its [secret](crate::Secret::for_named_client), or the first allowed DNS name
+    /// of its certificate, in lower case. The cluster's secret and the plain client secret have none.
     pub fn name(&self) -> Option<&str> {
         self.holder.name.as_deref()
     }
@@ -107,8 +107,22 @@ impl fmt::Debug for ScreenFunction {
 #[derive(Default)]
 pub(super) struct Screen {
     pub(super) function: OnceLock<ScreenFunction>,
-    /// When a refusal was last logged, and the number of refusals since then.
-    refusals: Mutex<(Throttle<Instant>, u64)>,
+    refusals: Refusals,
+    /// Counted apart, so that a flood of one kind does not keep the other from the log.
+    pub(super) refused_operators: Refusals,
+}
+
+/// When a refusal was last logged, and the number of refusals since then.
+#[derive(Default)]
+pub(super) struct Refusals(Mutex<(Throttle<Instant>, u64)>);
+
+impl Refusals {
+    /// Counts a refusal. If it is to be logged, returns how many there were since the last logged one.
+    pub(super) fn count(&self) -> Option<u64> {
+        let (throttle, count) = &mut *self.0.lock();
+        *count += 1;
+        throttle.admit(paxos_env::time::now(), LOG_INTERVAL).then(|| core::mem::take(count))
+    }
 }
 
 impl Screen {
@@ -137,7 +151,7 @@ impl Screen {
     }
 
     pub(super) fn refuse(&self, caller: &Caller, group: GroupId, reason: &str) -> Rejection {
-        if let Some(refusals) = self.count_refusal() {
+        if let Some(refusals) = self.refusals.count() {
             tracing::warn!(
                 client = caller.name(),
                 remote = caller.address,
@@ -148,12 +162,5 @@ impl Screen {
             );
         }
         Rejection::GroupRefused(reason.to_owned())
-    }
-
-    /// Counts a refusal. If it is to be logged, returns how many there were since the last logged one.
-    pub(super) fn count_refusal(&self) -> Option<u64> {
-        let (throttle, count) = &mut *self.refusals.lock();
-        *count += 1;
-        throttle.admit(paxos_env::time::now(), LOG_INTERVAL).then(|| core::mem::take(count))
     }
 }

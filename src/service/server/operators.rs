@@ -86,7 +86,7 @@ pub(super) fn admit(
     text: &str,
 ) -> Result<Request, OperationError> {
     authorize(state, caller, link, text).inspect_err(|error| {
-        if check_caller(state, caller).is_err() && screen.count_refusal().is_none() {
+        if check_caller(state, caller).is_err() && screen.refused_operators.count().is_none() {
             return;
         }
         let key = link.key().as_ref().map(format_pin);

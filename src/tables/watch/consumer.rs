@@ -107,16 +107,33 @@ impl<K: Key, V: Value> Watch<K, V> {
     /// Cancel safe: nothing is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<Update<K, V>, StreamEnd> {
         loop {
-            let request = self.request.as_mut().map_err(|why| StreamEnd::Rejected(why.clone()))?;
-            let page = match self.pages.fetch(request).await {
-                Err(StreamEnd::Trimmed { .. } | StreamEnd::OtherLog) => {
-                    *request = WatchRequest::first(request.scope.clone());
-                    self.gathered = Update::Reset(BTreeMap::new());
-                    continue;
+            match self.gather().await {
+                Err(StreamEnd::Trimmed { .. } | StreamEnd::OtherLog) => self.start_again(),
+                // The history keeps a row that cannot be read even after a command has mended it.
+                Err(
+                    end @ (StreamEnd::Undecodable { .. }
+                    | StreamEnd::Rejected(Rejection::Answer(_))),
+                ) => {
+                    self.start_again();
+                    self.pages.pause();
+                    return Err(end);
                 }
-                fetched => fetched?,
-            };
+                update => return update,
+            }
+        }
+    }
 
+    fn start_again(&mut self) {
+        if let Ok(request) = &mut self.request {
+            *request = WatchRequest::first(request.scope.clone());
+        }
+        self.gathered = Update::Reset(BTreeMap::new());
+    }
+
+    async fn gather(&mut self) -> Result<Update<K, V>, StreamEnd> {
+        loop {
+            let request = self.request.as_mut().map_err(|why| StreamEnd::Rejected(why.clone()))?;
+            let page = self.pages.fetch(request).await?;
             let (cursor, mut changes) = decode(&page).map_err(|what| StreamEnd::Undecodable {
                 slot: page.next.slot().previous(),
                 what: format!("a row of {:?} does not fit its type: {what}", request.scope.table),

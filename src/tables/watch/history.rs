@@ -6,7 +6,6 @@
 //!   step before the state does, so it covers each state that a page can be taken from.
 //! - All histories of a node together stay within [`RECENT_BYTES_MAX`], whatever the consumers do.
 //! - No request holds a lock while it reads steps, so none delays a command.
-//! - A history's lock may be taken under that of [`Recent`], and never the other way round.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -57,13 +56,17 @@ impl Recent {
         let mut ages = self.0.lock();
         ages.oldest_first.push_back((Arc::downgrade(history), slot, bytes));
         ages.bytes += bytes;
+        let mut evicted = Vec::new();
         while ages.bytes > RECENT_BYTES_MAX
             && let Some((owner, slot, bytes)) = ages.oldest_first.pop_front()
         {
             ages.bytes -= bytes;
-            if let Some(owner) = owner.upgrade() {
-                owner.kept.lock().forget_through(slot);
-            }
+            evicted.extend(owner.upgrade().map(|owner| (owner, slot)));
+        }
+        // The commands of all groups take this lock, so it must not wait for one group's requests.
+        drop(ages);
+        for (owner, slot) in evicted {
+            owner.kept.lock().forget_through(slot);
         }
     }
 }

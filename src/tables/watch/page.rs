@@ -93,7 +93,8 @@ fn check_readable(view: &View, table: &Declared) -> Result<(), StreamEnd> {
     if moves.any(|listed| listed.source == table.position && view.has_migrated(listed.migration)) {
         return Err(StreamEnd::Rejected(Rejection::Answer(error.to_string())));
     }
-    Err(unavailable())
+    // No other node has the table sooner, so the client should keep its link.
+    Err(StreamEnd::Rejected(Rejection::Busy))
 }
 
 fn next_steps(history: &History, from: Mark, through: Slot) -> Result<Vec<Arc<Step>>, StreamEnd> {

@@ -34,6 +34,8 @@ const HOSTS_BYTES: usize = 16 << 20;
 /// What each recipient may hold beside the budget. A consumer that keeps up with small events
 /// therefore never waits for those that lag.
 const ALLOWANCE_BYTES: usize = 64 << 10;
+/// A watch's page without rows has only its cursor, and takes less memory than its request did.
+const IDLE_PAGE_BYTES_MAX: usize = 16;
 /// The room for a page of unknown size.
 const LARGEST: u32 = CALL_BYTES_MAX as u32;
 
@@ -155,6 +157,9 @@ impl Budget {
         // Room that was taken first would be held for the whole of a long poll.
         let fetched = fetch().await;
         let bytes = fetched.as_ref().map_or(0, |page| page.records.len());
+        if bytes <= IDLE_PAGE_BYTES_MAX {
+            return (fetched, Room::default());
+        }
         let share = self.share(recipient);
         if let Some(room) = share.try_take(bytes) {
             return (fetched, room);

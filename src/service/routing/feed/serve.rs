@@ -69,12 +69,14 @@ fn failed(error: ClientError) -> StreamEnd {
 }
 
 /// Ranks the replicas' errors. One that has read its log outweighs one that is unavailable, or a lost
-/// replica would hide a trim for ever.
-fn weight(end: &StreamEnd) -> u8 {
+/// replica would hide a trim for ever, or that a watch cannot begin.
+fn weight(end: &StreamEnd, begins_watch: bool) -> u8 {
     match end {
+        StreamEnd::Rejected(Rejection::GroupRefused(_)) if begins_watch => 2,
+        StreamEnd::Rejected(Rejection::Answer(_) | Rejection::Busy) => 3,
         StreamEnd::Rejected(Rejection::NotRouted | Rejection::GroupRefused(_)) => 0,
         StreamEnd::Rejected(_) | StreamEnd::Stopped => 1,
-        StreamEnd::Trimmed { .. } | StreamEnd::OtherLog | StreamEnd::Undecodable { .. } => 2,
+        StreamEnd::Trimmed { .. } | StreamEnd::OtherLog | StreamEnd::Undecodable { .. } => 4,
     }
 }
 
@@ -156,7 +158,9 @@ impl Routing {
                 Err(end) => ends.push(end),
             }
         }
-        Err(ends.into_iter().max_by_key(weight).unwrap_or(rejected(Rejection::Unreachable)))
+        let weightiest =
+            ends.into_iter().max_by_key(|end| weight(end, watch.is_some() && from.is_none()));
+        Err(weightiest.unwrap_or(rejected(Rejection::Unreachable)))
     }
 
     /// Returns the hosts to ask: this one unless it lags, then the leader, then the others.

@@ -152,6 +152,11 @@ pub(crate) struct WatchPages {
 }
 
 impl WatchPages {
+    /// Delays the next request by the longest pause.
+    pub(crate) fn pause(&mut self) {
+        self.pause_until = Some(time::now() + PAUSE_MAX);
+    }
+
     /// Repeats a request until it has a page or a lasting error. After a cancelled call, the next
     /// must have the same request.
     pub(crate) async fn fetch(&mut self, request: &WatchRequest) -> Fetched {

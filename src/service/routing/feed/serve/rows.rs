@@ -51,19 +51,21 @@ impl Routing {
         };
 
         let reach = |slot| log.reach(&access, log.at(slot));
-        let reading = async {
+        let preparing = async {
             reach(needed).await.ok_or_else(unavailable)?;
             let unread = tables.prepare(scope, place, access.applied())?;
             // The rule on showing state knows of a slot only once that counts as applied.
             reach(unread.through).await.ok_or_else(unavailable)?;
             access.confirm_rows(unread.through).await.map_err(|_| unavailable())?;
 
-            let _turn =
+            let turn =
                 if unread.reads_disk { Some(self.feed_budget.turn_to_read().await) } else { None };
-            unread.page.await
+            Ok::<_, StreamEnd>((unread.page, turn))
         };
-        let read = timeout(access.request_timeout(), reading).await;
-        let (next, records) = read.map_err(|_| rejected(Rejection::TimedOut))??;
+        let prepared = timeout(access.request_timeout(), preparing).await;
+        let (page, _turn) = prepared.map_err(|_| rejected(Rejection::TimedOut))??;
+        // A timeout would not stop the read, and would give its turn to yet another.
+        let (next, records) = page.await?;
         Ok(Page { records, next: position(next) })
     }
 }

@@ -282,6 +282,11 @@ fn refused_retry_of_a_command_that_may_be_applied_is_not_rejected() {
         .await;
         let [main, _] = connect(&cluster, Some("alice"), Rights::ReadWrite).await;
 
+        // A node holds its first command of a shape until the members approve it, and can then reject it.
+        for node in &nodes {
+            node.execute(1).await.unwrap();
+        }
+
         let kill_the_others = async {
             let survivor = nodes.swap_remove(passed_at.recv().await.unwrap());
             nodes.clear();

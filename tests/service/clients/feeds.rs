@@ -512,7 +512,8 @@ fn created_group_resumes_after_a_rollout_before_more_failures_than_its_tables_st
 
         for (index, node) in nodes.iter_mut().enumerate() {
             let replica = node.host().running_node::<Tables<Numbers>>(id).unwrap();
-            replica.client().barrier().await.unwrap();
+            let local = node.host().group::<Tables<Numbers>>(id).await.unwrap();
+            local.read(|_| ()).await.unwrap();
             replica.snapshot().await.unwrap();
             drop(replica);
             *node = cluster.restart_with(index, open).await.unwrap();

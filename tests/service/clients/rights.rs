@@ -271,12 +271,14 @@ fn refused_retry_of_a_command_that_may_be_applied_is_not_rejected() {
         let mut nodes = start(&mut cluster, |index, opener| {
             let attempts = Arc::clone(&attempts);
             let passed = passed.clone();
-            opener.screen_clients(move |_, _, request| match request {
-                Request::Command(_) if attempts.fetch_add(1, Ordering::Relaxed) > 0 => {
+            opener.screen_clients(move |_, _, request| {
+                if !matches!(request, Request::Command(_)) {
+                    Ok(())
+                } else if attempts.fetch_add(1, Ordering::Relaxed) > 0 {
                     Err("no longer".to_owned())
+                } else {
+                    passed.send(index).map_err(|error| error.to_string())
                 }
-                Request::Command(_) => passed.send(index).map_err(|error| error.to_string()),
-                _ => Ok(()),
             })
         })
         .await;

@@ -411,11 +411,11 @@ fn screened_client_watches_only_its_own_rows() {
 
     simulate(async {
         let cluster = TestCluster::new(1).unwrap();
-        let opener =
-            Opener::new(cluster.settings(0)).screen_clients(|_, _, request| match request {
-                Request::Watch(scope) if scope.is_within_prefix(ROWS, &1) => Ok(()),
-                _ => Err("not your rows".to_owned()),
-            });
+        let opener = Opener::new(cluster.settings(0)).screen_clients(|_, _, request| {
+            let is_own =
+                matches!(request, Request::Watch(scope) if scope.is_within_prefix(ROWS, &1));
+            is_own.then_some(()).ok_or_else(|| "not your rows".to_owned())
+        });
         let node = opener.tables::<Sheet>().await.unwrap();
         node.ready().await.unwrap();
         let client = paxos::connect::<Tables<Sheet>>(cluster.settings(0)).await.unwrap();

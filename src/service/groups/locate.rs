@@ -6,7 +6,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 
 use crate::low_level::node::access::{NodeAccess, Transition};
 use crate::runtime::status::Leadership;
-use crate::service::groups::{GroupError, Groups, Kind};
+use crate::service::groups::{GroupError, Groups, Kind, RestoreStage};
 
 impl Groups {
     pub(crate) fn current_id(&self, group: GroupId) -> GroupId {
@@ -33,6 +33,12 @@ impl Groups {
             Err(GroupError::Unknown(_)) => Box::pin(self.refresh()).await.and_then(|()| find()),
             found => found,
         }
+    }
+
+    /// Returns whether a group that was not found may yet come from the backup that is being restored.
+    pub(crate) fn may_be_restored(&self, group: GroupId) -> bool {
+        let catalog = self.catalog();
+        catalog.restore_stage() == Some(RestoreStage::Listing) || catalog.entry(group).is_ok()
     }
 
     /// Returns the created groups that this host leads, in ascending order, with their rounds.

@@ -113,6 +113,9 @@ impl Routing {
     ) -> Result<Vec<ReplicaId>, Rejection> {
         let mut hosts = match timeout_at(deadline.into(), groups.hosts_of(group)).await {
             Ok(Ok(hosts)) => hosts,
+            Ok(Err(GroupError::Unknown(_))) if groups.may_be_restored(group) => {
+                return Err(Rejection::Unreachable);
+            }
             Ok(Err(GroupError::Unknown(_))) => return Err(Rejection::UnknownGroup),
             Ok(Err(GroupError::Retired(_))) => return Err(Rejection::RetiredGroup),
             Ok(Err(GroupError::Unavailable(_))) | Err(_) => return Err(Rejection::Unreachable),

@@ -4,7 +4,7 @@ use paxos::operations::backup::{Backup, Progress};
 use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::{Survivors, restore_stored};
 use paxos::sim::simulate;
-use paxos::tables::{AnyTable, Table, Tables, Transaction};
+use paxos::tables::{AnyTable, Table, Tables, Transaction, Update};
 use paxos::types::cluster::Slot;
 use paxos::types::error::StreamEnd;
 use paxos::{
@@ -44,6 +44,7 @@ impl TableApp for Slots {
     type Reply = Vec<u64>;
     type Error = ();
     const TABLES: &[&dyn AnyTable] = &[&SLOTS];
+    const WATCHED: &[&dyn AnyTable] = &[&SLOTS];
 
     fn apply(tx: &mut Transaction, cx: &Context, (): ()) -> Result<Vec<u64>, ()> {
         tx.insert(SLOTS, &cx.slot().number(), &());
@@ -161,6 +162,33 @@ fn groups_that_are_created_again_repeat_no_number_and_get_their_voters_and_level
             })
             .await;
         }
+    });
+}
+
+#[test]
+fn watch_of_a_created_group_waits_until_a_restore_has_listed_the_group() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let scratch = Scratch::new();
+        let hosts = start_branches(&cluster).await;
+        let id = GroupId::new(1);
+        create_empty(&hosts[0], id, "slots").await;
+        let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
+        let group = client.group::<Tables<Slots>>(id).await.unwrap();
+        let stamps = group.execute(()).await.unwrap().unwrap();
+        let backup = back_up(&hosts[0], scratch.path()).await.unwrap();
+        let backup = StoredBackup::find(backup.to_str().unwrap(), &BackupOptions::default()).await;
+
+        group.execute(()).await.unwrap().unwrap();
+        let mut watch = group.watch(SLOTS, ..);
+        assert!(matches!(watch.next().await.unwrap(), Update::Reset(rows) if rows.len() == 2));
+
+        wipe(&cluster, &[0, 1, 2]).await;
+        let address = &cluster.settings(0).peers[0];
+        let progress = Progress::default();
+        restore_stored(&backup.unwrap(), &cluster.dir(0), address, &progress).await.unwrap();
+        let (_hosts, update) = tokio::join!(start_branches(&cluster), watch.next());
+        assert_eq!(update.unwrap(), Update::Reset([(stamps[0], ())].into()));
     });
 }
 

@@ -31,7 +31,7 @@ use crate::types::request::Consistency;
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// What the nodes have shown, apart from their replies, which the history checks.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Shown {
     reads: Vec<(Consistency, Head)>,
     /// The slots and ids of each feed's events.
@@ -53,7 +53,7 @@ pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
     let disturbance = site.disturb();
     timers::expect_wrong_tables(true);
 
-    let shown = Arc::default();
+    let shown = Arc::<Mutex<Shown>>::default();
     let do_builds_differ = Cell::new(false);
     let use_node = |node| {
         let reading = keep_looking(site, node, &shown, rng.fork());
@@ -69,8 +69,9 @@ pub(super) async fn roll_out(site: &Site, rng: &mut Rng) -> Done {
     drop(disturbance);
     settle(site, rng).await;
     timers::expect_wrong_tables(false);
+    // The nodes go on looking, and may soon show a later state than the one that is read here.
+    let shown = shown.lock().clone();
     let kept = send(site, site.contact(rng), MAIN, None).await.ok()?.head;
-    let shown = shown.lock();
     check(site, &shown, kept);
     Some(!shown.reads.is_empty() && shown.feeds.iter().any(|events| !events.is_empty()))
 }

@@ -11,8 +11,7 @@ use crate::base::blocking::spawn_blocking;
 use crate::tables::replica::store::Store;
 use crate::tables::watch::history::Histories;
 use crate::tables::watch::page;
-use crate::types::error::StreamEnd;
-use crate::types::machine::watch::{Place, Unread, WatchScope, WatchedTables, unavailable};
+use crate::types::machine::watch::{NoPage, Place, Unread, WatchScope, WatchedTables};
 
 #[derive(Debug)]
 pub(super) struct WatchAccess {
@@ -32,7 +31,7 @@ impl WatchedTables for WatchAccess {
         scope: &'a WatchScope,
         from: &'a mut Place,
         limit: Duration,
-    ) -> BoxFuture<'a, Result<Option<Slot>, StreamEnd>> {
+    ) -> BoxFuture<'a, Result<Option<Slot>, NoPage>> {
         async move { self.histories.of(scope)?.wait(scope, from, limit).await }.boxed()
     }
 
@@ -41,7 +40,7 @@ impl WatchedTables for WatchAccess {
         scope: &WatchScope,
         from: Option<Place>,
         applied: Slot,
-    ) -> Result<Unread, StreamEnd> {
+    ) -> Result<Unread, NoPage> {
         let history = Arc::clone(self.histories.of(scope)?);
         let scope = scope.clone();
         if from.as_ref().is_some_and(|from| from.cursor.unloaded.is_none()) {
@@ -51,10 +50,10 @@ impl WatchedTables for WatchAccess {
 
         // Tables that wait for a copy look empty.
         let view = self.store.upgrade().map(|store| store.view());
-        let view = view.filter(|view| view.state.reader.is_some()).ok_or_else(unavailable)?;
+        let view = view.filter(|view| view.state.reader.is_some()).ok_or(NoPage::Unavailable)?;
         let through = view.state.slot.max(applied);
         let read = move || page::read(&history, &scope, from, through, Some(&view));
-        let page = async { spawn_blocking(read).await.map_err(|_| unavailable())? };
+        let page = async { spawn_blocking(read).await.map_err(|_| NoPage::Unavailable)? };
         Ok(Unread { through, reads_disk: true, page: page.boxed() })
     }
 }

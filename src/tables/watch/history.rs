@@ -25,8 +25,7 @@ use crate::tables::api::schema::{Declared, Schema};
 use crate::tables::api::view::View;
 use crate::tables::storage::rows::Change;
 use crate::tables::storage::state::State;
-use crate::types::error::StreamEnd;
-use crate::types::machine::watch::{Place, WatchScope, not_watched, unavailable};
+use crate::types::machine::watch::{NoPage, Place, WatchScope};
 
 /// A consumer that is further behind loads its rows again. A feed's unsent pages may take as much.
 const RECENT_BYTES_MAX: usize = 32 << 20;
@@ -91,12 +90,12 @@ struct Kept {
 }
 
 impl Kept {
-    fn since(&self, from: Mark) -> Result<Vec<Arc<Step>>, StreamEnd> {
-        let first = self.first.ok_or_else(unavailable)?;
+    fn since(&self, from: Mark) -> Result<Vec<Arc<Step>>, NoPage> {
+        let first = self.first.ok_or(NoPage::Unavailable)?;
         let index = self.steps.partition_point(|step| step.slot() < from.slot);
         let own = self.steps.get(index).map_or(self.end, |step| step.before);
         if from.slot < first || from.digest != own.digest {
-            return Err(StreamEnd::Trimmed { first });
+            return Err(NoPage::Trimmed { first });
         }
         Ok(self.steps.range(index..).take(STEPS_AT_ONCE).cloned().collect())
     }
@@ -127,7 +126,7 @@ impl Drop for Waiting<'_> {
 
 impl History {
     /// Returns the next steps, unless the table had another content at `from`, or that is unknown.
-    pub(super) fn since(&self, from: Mark) -> Result<Vec<Arc<Step>>, StreamEnd> {
+    pub(super) fn since(&self, from: Mark) -> Result<Vec<Arc<Step>>, NoPage> {
         self.kept.lock().since(from)
     }
 
@@ -137,7 +136,7 @@ impl History {
         scope: &WatchScope,
         from: &mut Place,
         limit: Duration,
-    ) -> Result<Option<Slot>, StreamEnd> {
+    ) -> Result<Option<Slot>, NoPage> {
         let mut mark = Mark { slot: from.slot, digest: from.cursor.digest };
         let is_changed = self.skip_to_change(scope, &mut mark, limit).await?;
         from.slot = mark.slot;
@@ -152,7 +151,7 @@ impl History {
         scope: &WatchScope,
         mark: &mut Mark,
         limit: Duration,
-    ) -> Result<bool, StreamEnd> {
+    ) -> Result<bool, NoPage> {
         let (woken_tx, mut woken_rx) = oneshot::channel();
         let _waiting = loop {
             let mut kept = self.kept.lock();
@@ -172,7 +171,7 @@ impl History {
         };
 
         if let Ok(woken) = timeout(limit, &mut woken_rx).await {
-            *mark = woken.map_err(|_| unavailable())?;
+            *mark = woken.map_err(|_| NoPage::Unavailable)?;
             return Ok(true);
         }
 
@@ -183,7 +182,7 @@ impl History {
             Err(TryRecvError::Empty) => {
                 (Mark { slot: kept.end.slot.max(mark.slot), ..kept.end }, false)
             }
-            Err(TryRecvError::Closed) => return Err(unavailable()),
+            Err(TryRecvError::Closed) => return Err(NoPage::Unavailable),
         };
         *mark = reached;
         Ok(is_changed)
@@ -221,9 +220,9 @@ impl Histories {
         histories
     }
 
-    pub(crate) fn of(&self, scope: &WatchScope) -> Result<&Arc<History>, StreamEnd> {
+    pub(crate) fn of(&self, scope: &WatchScope) -> Result<&Arc<History>, NoPage> {
         let found = self.tables.iter().find(|history| history.table == scope.table);
-        found.ok_or_else(|| not_watched(&scope.table))
+        found.ok_or_else(|| NoPage::NotWatched(scope.table.clone()))
     }
 
     /// Forgets all steps, because the tables now have this state, or none.

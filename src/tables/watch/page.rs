@@ -19,8 +19,7 @@ use crate::tables::api::schema::Declared;
 use crate::tables::api::view::View;
 use crate::tables::storage::database::End;
 use crate::tables::storage::rows::PREFIX_BYTES;
-use crate::types::error::{Rejection, StreamEnd};
-use crate::types::machine::watch::{Cursor, Place, WatchScope, unavailable};
+use crate::types::machine::watch::{Cursor, NoPage, Place, WatchScope};
 
 /// The size at which a page is full. A consumer gets one in each round trip. With a row of 1 MiB and
 /// the values that its slot has superseded, it still fits a call between hosts.
@@ -56,7 +55,7 @@ pub(crate) fn read(
     from: Option<Place>,
     through: Slot,
     view: Option<&View>,
-) -> Result<(Slot, Bytes), StreamEnd> {
+) -> Result<(Slot, Bytes), NoPage> {
     if let Some(view) = view {
         check_readable(view, &view.schema.tables[history.position])?;
     }
@@ -74,30 +73,29 @@ pub(crate) fn read(
     {
         // A copy from a peer may have replaced the state since the view was taken.
         if digest != Some(page.place.cursor.digest) {
-            return Err(unavailable());
+            return Err(NoPage::Unavailable);
         }
         page.add_rows(view).map_err(|error| {
             if let Some(dir) = view.dir.as_ref().filter(|_| !view.state.is_closed()) {
                 dir.report(&error);
             }
-            unavailable()
+            NoPage::Unavailable
         })?;
     }
     page.encode()
 }
 
 /// A watch waits for a table that a migration has yet to fill, and fails on one that it has left.
-fn check_readable(view: &View, table: &Declared) -> Result<(), StreamEnd> {
+fn check_readable(view: &View, table: &Declared) -> Result<(), NoPage> {
     let Err(error) = view.check_is_current(table) else { return Ok(()) };
     let mut moves = view.schema.migrations.iter().filter(|listed| listed.target.is_some());
     if moves.any(|listed| listed.source == table.position && view.has_migrated(listed.migration)) {
-        return Err(StreamEnd::Rejected(Rejection::Answer(error.to_string())));
+        return Err(NoPage::Unreadable(error.to_string()));
     }
-    // No other node has the table sooner, so the client should keep its link.
-    Err(StreamEnd::Rejected(Rejection::Busy))
+    Err(NoPage::NotFilled)
 }
 
-fn next_steps(history: &History, from: Mark, through: Slot) -> Result<Vec<Arc<Step>>, StreamEnd> {
+fn next_steps(history: &History, from: Mark, through: Slot) -> Result<Vec<Arc<Step>>, NoPage> {
     let mut steps = history.since(from)?;
     steps.truncate(steps.partition_point(|step| step.slot() <= through));
     Ok(steps)
@@ -115,7 +113,7 @@ struct Page<'a> {
 impl Page<'_> {
     /// Adds only the last change of each row, if the consumer is loading and all of those fit. It
     /// shows nothing yet, and a few rows that change faster than its link would keep it from ever ending.
-    fn add_last_changes(&mut self, through: Slot) -> Result<bool, StreamEnd> {
+    fn add_last_changes(&mut self, through: Slot) -> Result<bool, NoPage> {
         let Place { slot, cursor } = &mut self.place;
         let (Some(unloaded), None) = (&cursor.unloaded, &cursor.unchanged) else {
             return Ok(false);
@@ -153,7 +151,7 @@ impl Page<'_> {
     }
 
     /// Adds the changes to the rows that the consumer has. Returns whether all have fitted.
-    fn add_changes(&mut self, through: Slot) -> Result<bool, StreamEnd> {
+    fn add_changes(&mut self, through: Slot) -> Result<bool, NoPage> {
         let Place { slot, cursor } = &mut self.place;
         let WatchScope { start, end, .. } = self.scope;
         let end = cursor.unloaded.as_ref().map_or(end, |unloaded| unloaded.min(end));
@@ -165,7 +163,7 @@ impl Page<'_> {
             if let Some((_, after)) = &cursor.unchanged
                 && steps.first().is_none_or(|it| it.slot() != *slot || it.after.digest != *after)
             {
-                return Err(StreamEnd::Trimmed { first: slot.next() });
+                return Err(NoPage::Trimmed { first: slot.next() });
             }
             if steps.is_empty() {
                 *slot = through.next().max(*slot);
@@ -217,13 +215,13 @@ impl Page<'_> {
         Ok(())
     }
 
-    fn encode(self) -> Result<(Slot, Bytes), StreamEnd> {
+    fn encode(self) -> Result<(Slot, Bytes), NoPage> {
         let cursor = postcard::to_vec(&self.place.cursor).expect("bytes and numbers encode");
         if cursor.len() + self.records.len() > PAGE_BYTES_MAX {
-            return Err(StreamEnd::Rejected(Rejection::Answer(format!(
+            return Err(NoPage::Unreadable(format!(
                 "a row of {:?} is too large for a watch; keep its rows below 1 MiB",
                 self.history.table
-            ))));
+            )));
         }
         Ok((self.place.slot, [cursor, self.records].concat().into()))
     }

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 use serde::{Deserialize, Serialize};
 
-use crate::types::error::{Rejection, StreamEnd};
+use crate::types::codec::CodecError;
 
 /// Begins a watch's request. No position of a feed does, so a node that has no watches refuses it.
 const TAG: u8 = b'w';
@@ -69,11 +69,11 @@ impl WatchRequest {
     }
 
     /// Returns `None` for the request of a feed.
-    pub(crate) fn decode(payload: &[u8]) -> Result<Option<Self>, Rejection> {
+    pub(crate) fn decode(payload: &[u8]) -> Result<Option<Self>, CodecError> {
         let Some((&TAG, request)) = payload.split_first() else { return Ok(None) };
         match postcard::take_from_bytes(request) {
             Ok((request, [])) => Ok(Some(request)),
-            _ => Err(Rejection::Codec("the watch's request is malformed".to_owned())),
+            _ => Err(CodecError("the watch's request is malformed".to_owned())),
         }
     }
 }
@@ -92,11 +92,11 @@ pub struct Unread {
     pub(crate) through: Slot,
     pub(crate) reads_disk: bool,
     /// Yields the slot of the consumer's next place, and that place's cursor followed by the rows.
-    pub(crate) page: BoxFuture<'static, Result<(Slot, Bytes), StreamEnd>>,
+    pub(crate) page: BoxFuture<'static, Result<(Slot, Bytes), NoPage>>,
 }
 
 /// The tables of one replica that may be watched. Both calls need a replica that has all slots before
-/// `from`. [`StreamEnd::Trimmed`] means that it does not know the changes since then.
+/// `from`.
 pub trait WatchedTables: fmt::Debug + Send + Sync {
     /// Returns the next slot that changes a row of `scope`, or `None` after `limit`. Moves `from`
     /// past the slots that change none.
@@ -105,7 +105,7 @@ pub trait WatchedTables: fmt::Debug + Send + Sync {
         scope: &'a WatchScope,
         from: &'a mut Place,
         limit: Duration,
-    ) -> BoxFuture<'a, Result<Option<Slot>, StreamEnd>>;
+    ) -> BoxFuture<'a, Result<Option<Slot>, NoPage>>;
 
     /// Fixes the state from which the next page is taken: that of `applied`, or a later one.
     fn prepare(
@@ -113,17 +113,20 @@ pub trait WatchedTables: fmt::Debug + Send + Sync {
         scope: &WatchScope,
         from: Option<Place>,
         applied: Slot,
-    ) -> Result<Unread, StreamEnd>;
+    ) -> Result<Unread, NoPage>;
 }
 
-/// The answer of a replica that may not serve this table.
-pub(crate) fn not_watched(table: &str) -> StreamEnd {
-    StreamEnd::Rejected(Rejection::GroupRefused(format!(
-        "the table {table:?} cannot be watched; list it in the nodes' `TableApp::WATCHED`"
-    )))
-}
-
-/// The answer of a replica that cannot serve now. The consumer asks another, or again.
-pub(crate) fn unavailable() -> StreamEnd {
-    StreamEnd::Rejected(Rejection::Unreachable)
+/// Why a replica's tables have no page for a watch.
+#[derive(Debug)]
+pub enum NoPage {
+    /// They know only the changes from this slot on.
+    Trimmed { first: Slot },
+    /// The program does not list the table of this name.
+    NotWatched(String),
+    /// They cannot serve now. The consumer asks another replica, or again.
+    Unavailable,
+    /// A migration has yet to fill the table.
+    NotFilled,
+    /// No replica could send the rows. Holds the reason.
+    Unreadable(String),
 }

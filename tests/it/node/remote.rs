@@ -690,8 +690,8 @@ fn serving_ends_with_the_node_and_when_it_is_dropped() {
 }
 
 /// The rules, verbatim. They are tested in this file, in the QUIC transport's `clients` tests and
-/// in the unit tests of `src/low_level/remote`.
-const RULES: [&str; 6] = [
+/// in the unit tests of `src/low_level/remote`. The last two are tested in `tests/service/clients/rights.rs`.
+const RULES: [&str; 8] = [
     "**C1** A remote client can request only what a client in the node's process can, and only in \
      its own sessions. Its key gives no access to a replica link, and a client port serves no \
      replicas.",
@@ -707,6 +707,10 @@ const RULES: [&str; 6] = [
      links still are.",
     "**C6** Bytes that this page does not allow close their link, with a reason, and affect \
      nothing else.",
+    "**C7** The node that has a client's link checks each request against the client's \
+     [rights](../security.md#names-and-rights) before it executes or routes it, and refuses what it \
+     cannot decode.",
+    "**C8** A node with a screening function replaces a named client's session ids:",
 ];
 
 #[test]
@@ -718,5 +722,5 @@ fn quoted_rules_match_document() {
         assert!(document.contains(&words(rule)), "{rule}");
         assert!(rule.starts_with(&format!("**C{number}**")), "{rule}");
     }
-    assert!(!document.contains("**C7**"), "every rule is listed");
+    assert!(!document.contains("**C9**"), "every rule is listed");
 }

@@ -32,7 +32,7 @@ use crate::service::routing::host_client::WatchedCluster;
 use crate::service::routing::target::{Hosted, Pinned, Remote, Target};
 use crate::service::routing::{Group, GroupType, Routing};
 use crate::types::error::{Rejection, StreamEnd};
-use crate::types::machine::watch::{WatchRequest, unavailable};
+use crate::types::machine::watch::WatchRequest;
 
 /// The longest pause between failed requests. A process may have thousands of watches.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -127,7 +127,7 @@ async fn fetch_remote(watched: Arc<WatchedCluster>, group: GroupId, request: Byt
         // The new cluster finds the position to be of another log, and so sends all rows.
         Err(StreamEnd::Rejected(Rejection::ClusterReplaced)) => {
             watched.replace(cluster).await;
-            Err(unavailable())
+            Err(StreamEnd::Rejected(Rejection::Unreachable))
         }
         // The node has taken the request for a feed's position.
         Err(StreamEnd::Rejected(Rejection::Codec(_))) => {

@@ -34,7 +34,7 @@ pub(super) fn decode_position(request: &[u8]) -> Result<Option<FeedPosition>, Re
 type Request = (Option<FeedPosition>, Option<WatchRequest>);
 
 pub(super) fn decode_request(request: &[u8]) -> Result<Request, Rejection> {
-    let watch = WatchRequest::decode(request)?;
+    let watch = WatchRequest::decode(request).map_err(|error| Rejection::Codec(error.0))?;
     let position = watch.as_ref().map_or(request, |watch| watch.position.as_bytes());
     Ok((decode_position(position)?, watch))
 }

@@ -12,9 +12,22 @@ use crate::service::routing::Routing;
 use crate::service::routing::feed::pages::Fetched;
 use crate::service::routing::versions::LogId;
 use crate::types::error::{Rejection, StreamEnd};
-use crate::types::machine::watch::{
-    Place, WatchRequest, WatchScope, WatchedTables, not_watched, unavailable,
-};
+use crate::types::machine::watch::{NoPage, Place, WatchRequest, WatchScope, WatchedTables};
+
+impl From<NoPage> for StreamEnd {
+    fn from(cause: NoPage) -> Self {
+        rejected(match cause {
+            NoPage::Trimmed { first } => return Self::Trimmed { first },
+            NoPage::NotWatched(table) => Rejection::GroupRefused(format!(
+                "the table {table:?} cannot be watched; list it in the nodes' `TableApp::WATCHED`"
+            )),
+            NoPage::Unavailable => Rejection::Unreachable,
+            // No other node has the table sooner, so the client should keep its link.
+            NoPage::NotFilled => Rejection::Busy,
+            NoPage::Unreadable(reason) => Rejection::Answer(reason),
+        })
+    }
+}
 
 impl Routing {
     pub(super) async fn read_rows(
@@ -24,10 +37,10 @@ impl Routing {
         from: Option<FeedPosition>,
         WatchRequest { scope, cursor, .. }: &WatchRequest,
     ) -> Fetched {
-        let node = groups.running(group).ok_or_else(unavailable)?;
+        let node = groups.running(group).ok_or(NoPage::Unavailable)?;
         let access = node.access();
         if !may_serve(&access) {
-            return Err(unavailable());
+            return Err(NoPage::Unavailable.into());
         }
 
         let log = LogId::of(groups, group);
@@ -43,7 +56,8 @@ impl Routing {
             }
         }
 
-        let tables = access.watched_tables().ok_or_else(|| not_watched(&scope.table))?;
+        let tables =
+            access.watched_tables().ok_or_else(|| NoPage::NotWatched(scope.table.clone()))?;
         let mut place = from.map(|from| Place { slot: from.slot, cursor: cursor.clone() });
         let needed = match &mut place {
             Some(place) => wait_for_news(&access, &*tables, scope, place).await?,
@@ -52,11 +66,11 @@ impl Routing {
 
         let reach = |slot| log.reach(&access, log.at(slot));
         let preparing = async {
-            reach(needed).await.ok_or_else(unavailable)?;
+            reach(needed).await.ok_or(NoPage::Unavailable)?;
             let unread = tables.prepare(scope, place, access.applied())?;
             // The rule on showing state knows of a slot only once that counts as applied.
-            reach(unread.through).await.ok_or_else(unavailable)?;
-            access.confirm_rows(unread.through).await.map_err(|_| unavailable())?;
+            reach(unread.through).await.ok_or(NoPage::Unavailable)?;
+            access.confirm_rows(unread.through).await.map_err(|_| NoPage::Unavailable)?;
 
             let turn =
                 if unread.reads_disk { Some(self.feed_budget.turn_to_read().await) } else { None };

@@ -209,11 +209,14 @@ fn wait_for_a_quorum_counts_as_replicating_and_wait_for_a_leader_as_queued() {
         let cluster = default_cluster(3);
         let nodes = start_chores(&cluster).await;
         let leader = warm_up(&nodes).await;
+        // A command of a new shape would wait for the followers' approval, and its random id decides that.
+        let chore = Chore::millis(0);
+        nodes[leader].execute(chore).await.unwrap();
         let followers = [1, 2].map(|step| (leader + step) % 3);
         join!(cluster.stop(followers[0]), cluster.stop(followers[1]));
 
         let group = nodes[leader].group().with_timeout(300 * MILLI);
-        let write = || followed(group.execute(Chore::millis(0)));
+        let write = || followed(group.execute(chore));
         let read = || followed(group.read(|_| ()));
         let ((_, written), (_, answered)) = join!(write(), read());
         written.assert_has("outcome=unknown reason=Timeout stage=replicating");

@@ -140,7 +140,7 @@ fn second_release_builds_its_index_and_moves_the_stock_through_a_restart() {
             assert_eq!(nodes[index].read(|view| second::orders_for(view, "tea")).await, Ok(2));
         }
         eventually("the raise", async || nodes[0].node()?.raise_level(1).await.ok()).await;
-        assert!(nodes.iter().any(is_migrating));
+        eventually("the start", async || nodes.iter().any(is_migrating).then_some(())).await;
 
         nodes[1] = cluster.restart_tables(1).await.unwrap();
         nodes[1].execute(second::Command::Release { id: 1 }).await.unwrap().unwrap();

@@ -29,7 +29,7 @@ pub const CALL_BYTES_MAX: usize = 2 << 20;
 const REQUEST_BACKLOG_MAX: usize = 32 << 20;
 /// An answer is dropped while this many do.
 const ANSWER_BACKLOG_MAX: usize = 96 << 20;
-/// The total size of the requests that are being handled.
+/// The total size of the requests that are being handled. Long polls have as much again.
 const SERVING_BYTES_MAX: usize = 128 << 20;
 /// The least that a request counts for, which limits the running handlers to 32,768.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
@@ -86,7 +86,7 @@ struct Caller {
 pub(crate) struct Incoming {
     pub(crate) from: ReplicaId,
     pub(crate) request: CallFrame,
-    _permit: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 /// The switch's state of calls.
@@ -101,6 +101,7 @@ pub(super) struct Calls {
     seen: BTreeMap<ReplicaId, (Incarnation, SeenRequests)>,
     server: Option<mpsc::UnboundedSender<Incoming>>,
     serving: Arc<Semaphore>,
+    polling: Arc<Semaphore>,
 }
 
 impl Calls {
@@ -112,6 +113,7 @@ impl Calls {
             seen: BTreeMap::new(),
             server: None,
             serving: Arc::new(Semaphore::new(SERVING_BYTES_MAX)),
+            polling: Arc::new(Semaphore::new(SERVING_BYTES_MAX)),
         }
     }
 
@@ -180,6 +182,14 @@ impl Switch {
         let (server, requests) = mpsc::unbounded_channel();
         self.lock().calls.server = Some(server);
         requests
+    }
+
+    /// Counts a request among the long polls, which may be many and must leave room for commands.
+    /// Returns false if there are too many.
+    pub(crate) fn count_as_poll(&self, call: &mut Incoming) -> bool {
+        let polling = Arc::clone(&self.lock().calls.polling);
+        let permit = polling.try_acquire_many_owned(call.permit.num_permits() as u32);
+        permit.map(|permit| call.permit = permit).is_ok()
     }
 
     /// Calls a host, which may be this one, and waits for as long as it stays reachable.
@@ -382,7 +392,7 @@ impl State {
         let permit = Arc::clone(&self.calls.serving).try_acquire_many_owned(weight);
         let (refusal, request) = match (&self.calls.server, permit) {
             (Some(server), Ok(permit)) => {
-                match server.send(Incoming { from, request: frame, _permit: permit }) {
+                match server.send(Incoming { from, request: frame, permit }) {
                     Ok(()) => return,
                     Err(unsent) => (CallKind::NotServed, unsent.0.request),
                 }

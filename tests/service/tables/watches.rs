@@ -12,7 +12,7 @@ use paxos::sim::{Rng, simulate};
 use paxos::tables::{
     AnyTable, ForEachRow, Key, MoveRows, Table, TableApp, Tables, Transaction, Update, Value, Watch,
 };
-use paxos::{AppClient, AppNode, Context, GroupId, Kinds, Opener, TestCluster};
+use paxos::{AppClient, AppNode, Context, GroupId, HostService, Kinds, Opener, TestCluster};
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually};
 use tokio::time::{sleep, timeout};
@@ -303,21 +303,56 @@ fn remote_watch_outlives_restarts_a_wiped_node_and_a_restore() {
     });
 }
 
+/// Starts three hosts, and creates a group with one replica.
+async fn start_hosts() -> (TestCluster, Vec<HostService>, GroupId) {
+    let mut cluster = TestCluster::new(3).unwrap();
+    cluster.settings_mut().group_replicas = 1;
+    let open = |index| {
+        let kinds = Kinds::new().tables::<Sheet>("sheet");
+        Opener::new(cluster.settings(index)).kinds(kinds).host()
+    };
+    let hosts = try_join_all((0..3).map(open)).await.unwrap();
+    try_join_all(hosts.iter().map(HostService::ready)).await.unwrap();
+    hosts.iter().for_each(HostService::serve_clients);
+
+    let id = GroupId::new(1);
+    eventually("a group", async || hosts[0].create(id, "sheet").await.ok()).await;
+    (cluster, hosts, id)
+}
+
+#[test]
+#[ignore = "slow"]
+fn more_forwarded_watches_than_a_host_holds_delay_no_command() {
+    simulate(async {
+        let (_cluster, hosts, id) = start_hosts().await;
+        let holder = hosts[0].placement(id).unwrap().voters[0];
+        let host = hosts.iter().find(|host| host.id() != Some(holder)).unwrap();
+        let group = host.group::<Tables<Sheet>>(id).await.unwrap();
+        let write = async || group.execute(Command::Write(vec![set((0, 0), 0)])).await;
+        write().await.unwrap().unwrap();
+
+        let has_rows = Cell::new(0);
+        let follow = async |row| {
+            let mut watch = group.watch(ROWS, (1, row)..=(1, row));
+            next(&mut watch).await;
+            has_rows.set(has_rows.get() + 1);
+            watch.next().await
+        };
+        let writing = async {
+            eventually("a full host", async || (has_rows.get() >= 32_768).then_some(())).await;
+            timeout(Duration::from_millis(200), write()).await
+        };
+        tokio::select! {
+            _ = join_all((0..33_000).map(follow)) => panic!("no watched row changes"),
+            written = writing => assert_eq!(written, Ok(Ok(Ok(())))),
+        }
+    });
+}
+
 #[test]
 fn watches_of_a_created_group_follow_its_replica_to_another_host() {
     simulate(async {
-        let mut cluster = TestCluster::new(3).unwrap();
-        cluster.settings_mut().group_replicas = 1;
-        let open = |index| {
-            let kinds = Kinds::new().tables::<Sheet>("sheet");
-            Opener::new(cluster.settings(index)).kinds(kinds).host()
-        };
-        let hosts = try_join_all((0..3).map(open)).await.unwrap();
-        try_join_all(hosts.iter().map(paxos::HostService::ready)).await.unwrap();
-        hosts.iter().for_each(paxos::HostService::serve_clients);
-        let id = GroupId::new(1);
-        eventually("a group", async || hosts[0].create(id, "sheet").await.ok()).await;
-
+        let (cluster, hosts, id) = start_hosts().await;
         let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
         let remote = client.group::<Tables<Sheet>>(id).await.unwrap();
         let local = try_join_all(hosts.iter().map(|host| host.group::<Tables<Sheet>>(id))).await;
@@ -327,8 +362,7 @@ fn watches_of_a_created_group_follow_its_replica_to_another_host() {
 
         for number in 0..2 {
             let from = hosts[0].placement(id).unwrap().voters[0];
-            let to =
-                hosts.iter().filter_map(paxos::HostService::id).find(|host| *host != from).unwrap();
+            let to = hosts.iter().filter_map(HostService::id).find(|host| *host != from).unwrap();
             eventually("an order", async || hosts[0].move_replica(id, from, to).await.ok()).await;
             let has_moved = async || (hosts[0].placement(id)?.voters == [to]).then_some(());
             eventually("the move", has_moved).await;

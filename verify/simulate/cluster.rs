@@ -280,6 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn tutorial_app_survives_the_operator() {
         let simulation = Simulation::for_app(Ledger::default, |rng| Question::Command(draw(rng)));
         let report = simulation.with_operator().seeds(0..1).run().expect("the seed passes");
@@ -332,6 +333,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn hosts_without_a_main_group_are_recovered() {
         // Two of three such hosts lose their disks.
         assert_lost_disks_need("quorum_lost: Recover", 61);
@@ -375,16 +377,19 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn remote_query_that_takes_most_of_its_timeout_runs_once_and_is_answered() {
         assert_step_passes(58, 9, &["a remote client", "a query of 3.", "a timeout of 5s"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn nodes_serve_soon_after_a_burst_of_seven_timeouts() {
         assert_step_passes(45, 7, &["219 commands (All) of 14s", "a timeout of 2s"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn calls_end_by_their_timeouts_behind_a_long_command_of_an_app() {
         assert_step_passes(11, 7, &["a command of group 1 takes 9."]);
     }

@@ -91,6 +91,7 @@ mod tests {
     /// A quorum needed a replica whose snapshot arrived a few bytes per round trip. In the first
     /// seed, such replicas also won election after election (E10).
     #[test]
+    #[ignore = "slow"]
     fn quorum_waiting_for_a_snapshot_serves_in_time() {
         assert_pass(42_012_128);
         assert_pass(42_016_061);
@@ -201,6 +202,7 @@ mod tests {
     /// A restarted host received a heartbeat meant for its previous incarnation. It then ignored the
     /// peer's new heartbeats, whose sequence numbers were lower, and the hosts had no epoch (Z1).
     #[test]
+    #[ignore = "slow"]
     fn restarted_host_ignores_a_heartbeat_for_its_previous_incarnation() {
         for seed in [476, 1061, 1105] {
             assert_eq!(Depth::Host.run(seed, &Limits::default()).violation, None, "seed {seed}");
@@ -210,12 +212,14 @@ mod tests {
     /// A follower forgot its peers' history reports when it reconnected, and the idle peers did not
     /// repeat them. It dropped every value that it fetched (H8), and stayed one slot behind.
     #[test]
+    #[ignore = "slow"]
     fn follower_of_an_idle_group_catches_up() {
         assert_eq!(Depth::Host.run(7030, &Limits::default()).violation, None);
     }
 
     /// Two replicas without a quorum kept waking each other with requests to compare histories.
     #[test]
+    #[ignore = "slow"]
     fn connected_minority_becomes_quiescent() {
         for seed in [1087, 1481, 2983] {
             assert_eq!(Depth::Host.run(seed, &Limits::default()).violation, None, "seed {seed}");

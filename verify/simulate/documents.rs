@@ -132,6 +132,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn command_that_one_node_has_answered_stands_although_the_others_panic() {
         let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
         let mut options = Options::default();

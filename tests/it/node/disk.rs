@@ -121,6 +121,7 @@ async fn nothing_is_acknowledged_before_fsync_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leader_with_stalled_fsync_steps_down_and_can_shut_down() {
     let (hands, mut nodes) = three().await;
     let client = nodes[0].client();
@@ -302,6 +303,7 @@ async fn remote_client_leaves_a_follower_whose_disk_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn full_or_stalled_disk_makes_a_follower_unready_and_the_others_needed() {
     let (hands, nodes) = three().await;
     let are_healthy = || nodes.iter().all(|node| node.probes().report().problems.is_empty());

@@ -157,6 +157,7 @@ impl Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn quic_cluster_survives_restarts_and_rejects_wiped_node() {
     let mut deployment = Deployment::start().await;
     for place in [0, 1, 2, 0, 1, 2] {

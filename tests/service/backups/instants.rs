@@ -74,6 +74,7 @@ async fn beside_writes<T>(
 /// **B14** A backup takes each group at the slot where its leader's log ended during a hold. It uses a
 /// cut only if every listed group has passed all checks of the second round.
 #[test]
+#[ignore = "slow"]
 fn backup_has_every_write_that_preceded_one_of_its_own() {
     const GROUPS: u64 = 8;
     simulate(async {

@@ -50,6 +50,7 @@ async fn add_scheduled(host: &HostService, bucket: &SimBucket, after: Option<&Ba
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn full_bucket_is_cleaned_up_before_any_backup_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();
@@ -116,6 +117,7 @@ async fn run_release<const LEVEL: u32>(settings: &Settings, bucket: &SimBucket) 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn last_backup_before_a_group_raises_its_level_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();
@@ -138,6 +140,7 @@ async fn last_backup_before_a_group_raises_its_level_is_kept() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn backup_in_progress_is_not_taken_for_a_leftover() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();

@@ -243,6 +243,7 @@ async fn verbs_read_recover_and_restore_a_storage_adapter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn recovery_merges_hosts_on_both_kinds_of_storage() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();

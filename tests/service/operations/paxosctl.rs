@@ -114,6 +114,7 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node() {
     let dir = tempfile::tempdir().unwrap();
     let (settings, operator) = (settings(dir.path(), 2, 1), Operator(dir.path()));

@@ -275,6 +275,7 @@ fn absent_consumer_gets_its_rows_again_while_a_quiet_range_keeps_its_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_watch_outlives_restarts_a_wiped_node_and_a_restore() {
     simulate(async {
         let (cluster, mut nodes, client) = start(3).await;

@@ -113,9 +113,6 @@ impl Routing {
     ) -> Result<Vec<ReplicaId>, Rejection> {
         let mut hosts = match timeout_at(deadline.into(), groups.hosts_of(group)).await {
             Ok(Ok(hosts)) => hosts,
-            Ok(Err(GroupError::Unknown(_))) if groups.may_be_restored(group) => {
-                return Err(Rejection::Unreachable);
-            }
             Ok(Err(GroupError::Unknown(_))) => return Err(Rejection::UnknownGroup),
             Ok(Err(GroupError::Retired(_))) => return Err(Rejection::RetiredGroup),
             Ok(Err(GroupError::Unavailable(_))) | Err(_) => return Err(Rejection::Unreachable),
@@ -126,6 +123,22 @@ impl Routing {
         let position = hosts.iter().position(|host| *host == first);
         hosts.rotate_left(position.unwrap_or(0));
         Ok(hosts)
+    }
+
+    /// Like [`Routing::hosts`], for a feed or a watch. A watch outlives a restore, and so must wait
+    /// for a group that is not listed yet.
+    pub(super) async fn hosts_for_page(
+        &self,
+        groups: &Arc<Groups>,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<Vec<ReplicaId>, Rejection> {
+        match self.hosts(groups, group, deadline).await {
+            Err(Rejection::UnknownGroup) if groups.may_be_restored(group) => {
+                Err(Rejection::Unreachable)
+            }
+            hosts => hosts,
+        }
     }
 }
 

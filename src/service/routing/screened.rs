@@ -90,7 +90,12 @@ impl Screened {
         if groups.kind_of(group).is_err() {
             // This host's catalog may be behind. The router's errors also say why there is no group.
             let limit = request.patience.unwrap_or(request.timeout).min(request.timeout);
-            self.routing.hosts(groups, group, after(time::now(), limit)).await?;
+            let deadline = after(time::now(), limit);
+            if matches!(request.operation, Operation::Feed(_)) {
+                self.routing.hosts_for_page(groups, group, deadline).await?;
+            } else {
+                self.routing.hosts(groups, group, deadline).await?;
+            }
         }
 
         let kind = groups.kind_of(group).map_err(|why| Rejection::GroupRefused(why.to_string()))?;

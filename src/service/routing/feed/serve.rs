@@ -176,7 +176,7 @@ impl Routing {
         let mut hosts = if group == MAIN_GROUP {
             groups.hosts.membership().members().map(|member| member.id).collect()
         } else {
-            self.hosts(groups, group, time::now() + WAIT_LIMIT).await?
+            self.hosts_for_page(groups, group, time::now() + WAIT_LIMIT).await?
         };
 
         let own = groups.host.id();

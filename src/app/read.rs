@@ -371,8 +371,11 @@ pub(crate) async fn read_with<
 ) -> Result<T, ClientError> {
     let site = client.site(TypeId::of::<F>());
     let event = client.begin(Kind::Read(consistency));
-    let place = client.place_read(site, consistency, &event).await;
-    let (consistency, deadline) = match event.check(place)? {
+    let place = match site {
+        Some(site) => event.check(client.place_read(site, consistency, &event).await)?,
+        None => Place::Queue(consistency, client.deadline()),
+    };
+    let (consistency, deadline) = match place {
         Place::Queue(consistency, deadline) => (consistency, deadline),
         Place::Here(state) => {
             let read = |state: &dyn Any| {

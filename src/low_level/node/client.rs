@@ -449,7 +449,7 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
-    fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         self.deadline_after(self.shared.clock.now())
     }
 

@@ -66,16 +66,16 @@ impl<M: StateMachine> Client<M> {
     /// Waits until a read may run here, or declines.
     pub(crate) async fn place_read(
         &self,
-        site: Option<&Site>,
+        site: &Site,
         mut consistency: Consistency,
         timeline: &Timeline,
     ) -> Result<Place<'_>, ClientError> {
         let now = self.shared.clock.now();
         let deadline = self.deadline_after(now);
-        let is_quick = || site.is_some_and(Site::is_quick);
         // A closure may use the node's runtime, for example to spawn a task.
-        let is_direct =
-            is_quick() && self.shared.closing() == Closing::No && self.shared.home.is_current();
+        let is_direct = site.is_quick()
+            && self.shared.closing() == Closing::No
+            && self.shared.home.is_current();
         let Some(direct) = self.shared.direct_reads().filter(|_| is_direct) else {
             return Ok(Place::Queue(consistency, deadline));
         };
@@ -106,7 +106,7 @@ impl<M: StateMachine> Client<M> {
                     yield_now().await;
                 }
                 // Another reader of the round may have found the closure slow.
-                let may_read = || is_quick() && self.may_read(direct, index);
+                let may_read = || site.is_quick() && self.may_read(direct, index);
                 if let Some(state) = direct.borrow().filter(|_| may_read()) {
                     if has_round {
                         timeline.enter(Stage::Applying);

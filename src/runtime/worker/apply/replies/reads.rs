@@ -34,10 +34,10 @@ impl<M: StateMachine> Applier<M> {
         // This loop never waits for reads of tables, so they all see one state. Only while that is
         // not agreed do the stale ones have a fate of their own.
         let mut beside = [(Use::Read, None), (Use::StaleRead, None)];
+        let mut now = self.inbox.clock.now();
 
         for _ in 0..due {
             // Take one at a time, so that timeouts and shutdown still reach the others.
-            let now = self.inbox.clock.now();
             let next = self.inbox.shared.wait_list().next_read(slot, now);
             let Some(read) = next else { break };
 
@@ -55,6 +55,7 @@ impl<M: StateMachine> Applier<M> {
                 reads.push(read, |query, span| (tables.query_in_span)(&self.machine, query, span));
             } else {
                 self.run_query(read, now).await;
+                now = self.inbox.clock.now();
             }
         }
 

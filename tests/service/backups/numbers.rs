@@ -1,5 +1,6 @@
 //! Slots, ids and the positions of streams, through restores and recoveries.
 
+use futures::future::try_join_all;
 use paxos::operations::backup::{Backup, Progress};
 use paxos::operations::backup_store::{BackupOptions, StoredBackup};
 use paxos::service::{Survivors, restore_stored};
@@ -8,7 +9,8 @@ use paxos::tables::{AnyTable, Table, Tables, Transaction, Update};
 use paxos::types::cluster::Slot;
 use paxos::types::error::StreamEnd;
 use paxos::{
-    App, AppNode, Context, GroupId, HostService, Kinds, Opener, Service, TableApp, TestCluster,
+    App, AppNode, Context, GroupError, GroupId, HostService, Kinds, Opener, Service, Settings,
+    TableApp, TestCluster,
 };
 use paxos_env::fs;
 use scratch_space::Scratch;
@@ -95,15 +97,16 @@ fn two_restores_of_one_backup_repeat_no_number_and_end_earlier_streams() {
     });
 }
 
+fn branch(settings: Settings) -> Opener {
+    let kinds = Kinds::new()
+        .app("tickets", |_| Tickets(0))
+        .tables::<Slots>("slots")
+        .app("raised", |_| Release::<3>(0));
+    Opener::new(settings).kinds(kinds)
+}
+
 async fn start_branches(cluster: &TestCluster) -> Vec<HostService> {
-    let open = |settings| async {
-        let kinds = Kinds::new()
-            .app("tickets", |_| Tickets(0))
-            .tables::<Slots>("slots")
-            .app("raised", |_| Release::<3>(0));
-        let node = Opener::new(settings).kinds(kinds).app(Tickets(0)).await?;
-        Ok(Service::clone(&node))
-    };
+    let open = |settings| async { Ok(Service::clone(&*branch(settings).app(Tickets(0)).await?)) };
     cluster.start_with(open).await.unwrap().iter().map(Service::host).collect()
 }
 
@@ -189,6 +192,32 @@ fn watch_of_a_created_group_waits_until_a_restore_has_listed_the_group() {
         restore_stored(&backup.unwrap(), &cluster.dir(0), address, &progress).await.unwrap();
         let (_hosts, update) = tokio::join!(start_branches(&cluster), watch.next());
         assert_eq!(update.unwrap(), Update::Reset([(stamps[0], ())].into()));
+    });
+}
+
+#[test]
+fn lookup_of_a_missing_group_is_answered_while_a_restore_waits_for_a_host() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let scratch = Scratch::new();
+        let hosts = start_branches(&cluster).await;
+        create_empty(&hosts[0], GroupId::new(1), "slots").await;
+        let backup = back_up(&hosts[0], scratch.path()).await.unwrap();
+        let backup = StoredBackup::find(backup.to_str().unwrap(), &BackupOptions::default()).await;
+
+        wipe(&cluster, &[0, 1, 2]).await;
+        let address = &cluster.settings(0).peers[0];
+        let progress = Progress::default();
+        restore_stored(&backup.unwrap(), &cluster.dir(0), address, &progress).await.unwrap();
+        let open = |index| branch(cluster.settings(index)).app(Tickets(0));
+        let nodes = try_join_all((0..2).map(open)).await.unwrap();
+        for node in &nodes {
+            node.host().serve_clients();
+        }
+
+        let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
+        let missing = client.group::<Tickets>(GroupId::new(99)).await;
+        assert!(matches!(missing, Err(GroupError::Unknown(_))), "{missing:?}");
     });
 }
 

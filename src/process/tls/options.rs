@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, WebPkiClientVerifier};
-use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite};
+use rustls::{NamedGroup, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use crate::process::error::ProcessError;
 
@@ -121,8 +121,9 @@ pub(super) struct Loaded {
 
 /// The configurations of a port, which differ only in the key exchange.
 ///
-/// P-384 is far slower in ring than the other groups, but rustls picks it whenever both sides list
-/// it, at the price of another round trip. So only a client without the others is offered it.
+/// A client sends its key for the group that it lists first. Any other group costs another round
+/// trip, after which the server signs without a turn. rustls picks P-384 whenever both sides list it,
+/// so only a client that puts it before the other groups is offered it.
 #[derive(Clone)]
 pub(super) struct Configs {
     fast: Arc<ServerConfig>,
@@ -131,11 +132,10 @@ pub(super) struct Configs {
 
 impl Configs {
     pub(super) fn choose(self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
-        let offered = hello.named_groups();
-        let lacks = |group: &&dyn SupportedKxGroup| {
-            offered.is_some_and(|offered| !offered.contains(&group.name()))
-        };
-        if FAST_GROUPS.iter().all(lacks) { self.p384 } else { self.fast }
+        let offered = hello.named_groups().unwrap_or_default();
+        let is_slow = |name: &&NamedGroup| FAST_GROUPS.iter().all(|fast| fast.name() != **name);
+        let mut before_fast = offered.iter().take_while(is_slow);
+        if before_fast.any(|name| *name == SECP384R1.name()) { self.p384 } else { self.fast }
     }
 }
 

@@ -74,14 +74,19 @@ async fn clients_that_fall_silent_hold_no_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_client_without_a_faster_group_gets_p384() {
+async fn client_gets_its_first_group_without_another_round_trip() {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = Pem::Text(made.signing_key.serialize_pem());
     let tls = Tls::load(TlsOptions::new(Pem::Text(made.cert.pem()), key)).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
 
-    let offers = [vec![X25519, SECP256R1, SECP384R1], vec![SECP256R1, SECP384R1], vec![SECP384R1]];
+    let offers = [
+        vec![X25519, SECP256R1, SECP384R1],
+        vec![SECP256R1, SECP384R1, X25519],
+        vec![SECP384R1, SECP256R1, X25519],
+        vec![SECP384R1],
+    ];
     for kx_groups in offers {
         for version in [&TLS12, &TLS13] {
             let mut provider = rustls::crypto::ring::default_provider();

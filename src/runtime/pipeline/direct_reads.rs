@@ -9,7 +9,7 @@
 //! - One reader has it at a time, and none while the apply task runs a query. Closures that turn
 //!   slow together would otherwise occupy every worker, and stop the timers of all groups.
 //! - No thread blocks for the loan: a reader declines, and the apply task waits asynchronously.
-//! - A read joins only a round that the driver has not taken yet.
+//! - A read joins only a round of its own kind that the driver has not taken yet.
 #![cfg_attr(not(feature = "service"), allow(dead_code, reason = "only an `App` lends its state"))]
 
 use core::any::{Any, TypeId};
@@ -72,7 +72,8 @@ impl Borrowed<'_> {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Rounds {
-    open: Mutex<Option<Round>>,
+    /// The round of the other reads, and that of the linearizable ones.
+    open: [Mutex<Option<Round>>; 2],
     /// The driver: how often it has taken requests.
     taken: AtomicU64,
     /// The readers: how many wait for a round.
@@ -155,10 +156,11 @@ impl DirectReads {
     /// Joins the open round, or has `request` begin one. Also returns whether it has joined.
     pub(crate) fn join_round(
         &self,
+        is_linearizable: bool,
         deadline: Time,
         request: impl FnOnce(AnswerSender<Slot>) -> Result<(), ClientError>,
     ) -> Result<(RoundOutcome, bool), ClientError> {
-        let mut open = self.rounds.open.lock();
+        let mut open = self.rounds.open[usize::from(is_linearizable)].lock();
         let taken_before = self.rounds.taken.load(Ordering::SeqCst);
         // A round that the driver has refused ends without being counted.
         if let Some(round) = &*open
@@ -295,12 +297,23 @@ mod tests {
                 requests.push(outcome_tx);
                 Ok(())
             };
-            reads.join_round(deadline, request).is_ok_and(|(_, has_joined)| has_joined)
+            reads.join_round(true, deadline, request).is_ok_and(|(_, has_joined)| has_joined)
         };
 
         assert_eq!([joins(5), joins(5), joins(6), joins(4)], [false, true, true, false]);
         reads.close_round();
         assert_eq!([joins(5), joins(5)], [false, true]);
+    }
+
+    /// A round of stale reads has no read index, and a linearizable one needs a leader. Rule R15.
+    #[test]
+    fn linearizable_and_stale_reads_share_no_round() {
+        let (_lender, reads) = lent();
+        let joins = |is_linearizable| {
+            let round = reads.join_round(is_linearizable, Time::ZERO, |_| Ok(()));
+            round.is_ok_and(|(_, has_joined)| has_joined)
+        };
+        assert_eq!([false, true, false, true].map(joins), [false, false, true, true]);
     }
 
     /// A reader must not see a slot before it is published, or a stopped node's state. Rule R16.

@@ -80,24 +80,30 @@ impl<M: StateMachine> Client<M> {
             return Ok(Place::Queue(consistency, deadline));
         };
 
-        let has_round = consistency == Consistency::Linearizable;
+        let is_linearizable = consistency == Consistency::Linearizable;
+        let mut index = match consistency {
+            Consistency::AtLeast(slot) => Some(slot),
+            Consistency::Stale { lag_max } => direct.recent_index(lag_max, now),
+            Consistency::Linearizable | Consistency::Quorum => None,
+        };
+
+        // Any other read joins a round only to let the runtime's queues drain.
+        let has_round = is_linearizable || (index.is_some() && direct.has_backlog());
         let mut is_counted = false;
-        let index = match consistency {
-            Consistency::Linearizable => match self.await_round(direct, deadline, timeline).await {
+        if has_round {
+            match self.await_round(direct, is_linearizable, deadline, timeline).await {
                 Ok((slot, has_joined)) => {
                     is_counted = !has_joined;
-                    consistency = Consistency::AtLeast(slot);
-                    Some(slot)
+                    if is_linearizable {
+                        consistency = Consistency::AtLeast(slot);
+                        index = Some(slot);
+                    }
                 }
                 Err(error) if self.shared.clock.now() >= deadline => return Err(error),
                 // The round may have had an earlier deadline. If not, the queue has the same error.
-                Err(_) => None,
-            },
-            _ if direct.has_backlog() => None,
-            Consistency::AtLeast(slot) => Some(slot),
-            Consistency::Stale { lag_max } => direct.recent_index(lag_max, now),
-            Consistency::Quorum => None,
-        };
+                Err(_) => index = None,
+            }
+        }
 
         if let Some(index) = index {
             for tried in 0..TRIES {
@@ -121,11 +127,12 @@ impl<M: StateMachine> Client<M> {
         Ok(Place::Queue(consistency, deadline))
     }
 
-    /// Returns a slot that includes every command acknowledged before this call, and whether the
-    /// round was another reader's.
+    /// Returns an applied slot, and whether the round was another reader's. The slot of a linearizable
+    /// round includes every command acknowledged before this call.
     async fn await_round(
         &self,
         direct: &DirectReads,
+        is_linearizable: bool,
         deadline: Time,
         timeline: &Timeline,
     ) -> Result<(Slot, bool), ClientError> {
@@ -133,9 +140,14 @@ impl<M: StateMachine> Client<M> {
         let seat = direct.take_seat(self.shared.admission.permits());
         let _seat = seat.ok_or(ClientError::Rejected(Rejection::Busy))?;
 
-        timeline.begin_attempt(Stage::Replicating);
-        let (outcome, has_joined) = direct.join_round(deadline, |outcome_tx| {
-            let kind = RequestKind::Read(Consistency::Linearizable);
+        let (stage, consistency) = if is_linearizable {
+            (Stage::Replicating, Consistency::Linearizable)
+        } else {
+            (Stage::Queued, Consistency::AtLeast(Slot::ZERO))
+        };
+        timeline.begin_attempt(stage);
+        let (outcome, has_joined) = direct.join_round(is_linearizable, deadline, |outcome_tx| {
+            let kind = RequestKind::Read(consistency);
             let waiter = Waiter::Session(outcome_tx, Timeline::default());
             self.enqueue(kind, deadline, waiter, Attempt::First)
         })?;

@@ -121,9 +121,9 @@ pub(super) struct Loaded {
 
 /// The configurations of a port, which differ only in the key exchange.
 ///
-/// A client sends its key for the group that it lists first. Any other group costs another round
-/// trip, after which the server signs without a turn. rustls picks P-384 whenever both sides list it,
-/// so only a client that puts it before the other groups is offered it.
+/// A client usually sends its key for the group that it lists first. Any other group then costs
+/// another round trip, after which the server signs without a turn. rustls picks P-384 whenever both
+/// sides list it, so only a client that puts it before the other groups is offered it.
 #[derive(Clone)]
 pub(super) struct Configs {
     fast: Arc<ServerConfig>,
